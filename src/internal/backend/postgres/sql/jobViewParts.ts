@@ -1,6 +1,15 @@
 /**
- * The SQL expressions about a job type that several views share. Each expects the tenant as `t` and the job type as `n`, as
- * the builder `names("j")` provides them. `s` is the quoted schema name.
+ * The SQL expressions about a job type that several of the operators' views share. They decode the store's rows, whose keys
+ * are packed tuples. Each function takes `schema`, the quoted name of the store's PostgreSQL schema.
+ *
+ * The enclosing query must have two aliases, which the builder `names("j")` provides:
+ *
+ * - `t` is a tenant. `t.prefix` begins the keys of its rows.
+ * - `n` is the name of a job type in that tenant. `n.packed` is the packed name, and `n.prefix` begins the type's keys.
+ *
+ * The builder `children(prefix)` lists the tuple elements that follow a prefix, like the entries of a folder. Each of its
+ * rows has the `element` as text, its `packed` bytes, the longer `prefix` that ends with it, and the first `key` and `value`
+ * under that prefix. `OFFSET 0` keeps PostgreSQL from merging a subquery into its caller, which would repeat its work.
  */
 import * as Tuple from "../../../../Tuple.ts"
 import { bytesSql, ZERO } from "./decodeFunctions.ts"
@@ -19,38 +28,41 @@ export const ACTION_TYPE = Tuple.pack([["effect-dgen/durable"]]).subarray(0, -1)
 export const IS_WORKFLOW = `substr(n.packed, 1, ${WORKFLOW_TYPE.length}) = ${bytesSql(WORKFLOW_TYPE)}`
 export const IS_ACTION = `substr(n.packed, 1, ${ACTION_TYPE.length}) = ${bytesSql(ACTION_TYPE)}`
 
-export const workflowName = (s: string): string =>
-  `${s}.to_name((${s}.decode_element(n.packed, ${WORKFLOW_TYPE.length})).element)`
+export const workflowName = (schema: string): string =>
+  `${schema}.to_name((${schema}.decode_element(n.packed, ${WORKFLOW_TYPE.length})).element)`
 
 /**
- * Builds a subquery with a column for each state. Each row `r` is a counter of state changes, with the path
- * `[group, from, to]`. The jobs in a state are those that entered it minus those that left it.
+ * Builds a subquery with a column for each state. The jobs in a state are those that entered it minus those that left it.
+ * `c` is a stored counter of state changes, and `r` is that counter with its decoded path `[group, from, to]`. Inside
+ * `children`, `w` is the previous row, and continuing just after `w.key` lists every counter.
  */
-export const countsByState = (s: string): string => {
+export const countsByState = (schema: string): string => {
   const enteredMinusLeft = (state: string) =>
-    `COALESCE(sum(${s}.decode_counter(r.value) * ((r.path->>2 = '${state}')::int - (r.path->>1 = '${state}')::int)), 0)::bigint`
+    `COALESCE(sum(${schema}.decode_counter(r.value) * ((r.path->>2 = '${state}')::int - (r.path->>1 = '${state}')::int)), 0)::bigint`
   const counts = JOB_STATES.map((state) => `${enteredMinusLeft(state)} AS ${state}`).join(", ")
   const prefix = key("n.prefix", "count")
-  const path = `${s}.decode_tuple(substr(c.key, length(${prefix}) + 1))`
+  const path = `${schema}.decode_tuple(substr(c.key, length(${prefix}) + 1))`
   return `LATERAL (SELECT ${counts} FROM (SELECT c.value,
           substring(${path} FROM '^[[](?:"[a-z]+",){2}"[a-z]+"]$')::json AS path
-        FROM ${makeBuilders(s).children(prefix, `(w.key || ${ZERO})`)} c OFFSET 0) r)`
+        FROM ${makeBuilders(schema).children(prefix, `(w.key || ${ZERO})`)} c OFFSET 0) r)`
 }
 
-export const isTenantPaused = (s: string): string => `(${makeBuilders(s).get(key("t.prefix", "pause"))} IS NOT NULL)`
+export const isTenantPaused = (schema: string): string =>
+  `(${makeBuilders(schema).get(key("t.prefix", "pause"))} IS NOT NULL)`
 
 /** Field 2 of the type's settings is its own pause (`jobs/storage/settings.ts`). */
-export const isTypePaused = (s: string): string => {
-  const { get, isTrue } = makeBuilders(s)
-  return `(${isTenantPaused(s)} OR ${isTrue(get(key("n.prefix", "settings")), 2)})`
+export const isTypePaused = (schema: string): string => {
+  const { get, isTrue } = makeBuilders(schema)
+  return `(${isTenantPaused(schema)} OR ${isTrue(get(key("n.prefix", "settings")), 2)})`
 }
 
-/** How many concurrency keys `oldestDue` reads from "ready", and from "hold-end". A job type can have millions. */
+/** How many concurrency keys `oldestDue` reads from each index. A job type can have millions of such keys. */
 const SAMPLED_KEYS = 8
 
 /** The size of a versionstamp in a key, with its type code. */
 const VERSIONSTAMP_BYTES = 13
 
+/** Stands for the concurrency key in the queue that all jobs without one share. */
 const NO_KEY = bytesSql(Tuple.pack([null]))
 
 /**
@@ -59,10 +71,10 @@ const NO_KEY = bytesSql(Tuple.pack([null]))
  * job of each is read. The index "pending" has the scheduled jobs. "now" has those that were due when they were
  * added, with a versionstamp (their commit order) before the due time.
  */
-const dueOf = (s: string, hasKey: number, packedKey: string): string => {
-  const { children } = makeBuilders(s)
+const dueOf = (schema: string, hasKey: number, packedKey: string): string => {
+  const { children } = makeBuilders(schema)
   const firstDue = (index: string, offset: number) => {
-    const due = toNumber(`(${s}.decode_element(p.key, length(p.prefix) + ${offset})).element`)
+    const due = toNumber(`(${schema}.decode_element(p.key, length(p.prefix) + ${offset})).element`)
     const queue = `(${key("n.prefix", index, hasKey)} || ${packedKey})`
     return `(SELECT min(${due}) FROM ${children(queue)} l, ${children("l.prefix")} p)`
   }
@@ -81,8 +93,8 @@ const dueOf = (s: string, hasKey: number, packedKey: string): string => {
  *   sample whose time has passed are read.
  * - "due" lists the times at which scheduled jobs with a concurrency key become due. `nextWake` is the first.
  */
-export const oldestDue = (s: string): string => {
-  const { children, once, time } = makeBuilders(s)
+export const oldestDue = (schema: string): string => {
+  const { children, once, time } = makeBuilders(schema)
   const table = (name: string) => children(key("n.prefix", "next", name))
   const sample = (source: string, since = "NULL::float8", condition = "true") =>
     `(SELECT k.packed, ${since} AS since FROM ${source}, ${
@@ -93,11 +105,15 @@ export const oldestDue = (s: string): string => {
   // An entry of "hold-end" is `[hash of the limits a, end time c, concurrency key k]`.
   const firstEnds = `${table("hold-end")} a, LATERAL (SELECT e.* FROM ${children("a.prefix")} e LIMIT 1) c`
   const resumed = sample(firstEnds, toNumber("c.element"), `${time(toNumber("c.element"))} <= now()`)
-  // The jobs of a concurrency key that was held count as due only from the end of the hold (`q.since`).
+  // `q` is a sampled concurrency key, and `j.v` the earliest due time in its queue. The jobs of a key that was held count as
+  // due only from the end of the hold, `q.since`.
   const ofKeys = `(SELECT min(GREATEST(j.v, q.since)) FROM (${ready} UNION ALL ${resumed}) q,
-    ${once(dueOf(s, 1, "q.packed"))} j WHERE j.v IS NOT NULL)`
+    ${once(dueOf(schema, 1, "q.packed"))} j WHERE j.v IS NOT NULL)`
+  // `d` is the first entry of "due", whose element is a time.
   const nextWake = `(SELECT ${toNumber("d.element")} FROM ${table("due")} d LIMIT 1)`
-  return `CASE WHEN NOT ${isTypePaused(s)} THEN ${time(`LEAST(${dueOf(s, 0, NO_KEY)}, ${ofKeys}, ${nextWake})`)} END`
+  return `CASE WHEN NOT ${isTypePaused(schema)} THEN ${
+    time(`LEAST(${dueOf(schema, 0, NO_KEY)}, ${ofKeys}, ${nextWake})`)
+  } END`
 }
 
 /**
@@ -107,11 +123,13 @@ export const oldestDue = (s: string): string => {
  * The indexes are only hints, so a few entries whose jobs were removed could hide one that has a job. `has_more` says that the
  * sample has not covered all entries that are due. A worker must then run, and deletes the stale ones.
  */
-export const nextStart = (s: string): string => {
-  const { children, fields, get, time } = makeBuilders(s)
+export const nextStart = (schema: string): string => {
+  const { children, fields, get, time } = makeBuilders(schema)
   const table = (name: string) => children(key("n.prefix", "next", name))
   const sample = (source: string, since: string) =>
     `(SELECT k.packed, ${since} AS since FROM ${source} c, ${children("c.prefix")} k LIMIT ${SAMPLED_KEYS + 1})`
+  // The aliases `a`, `b`, `c` and `k` are the parts of an index entry, as in `oldestDue`. Each sampled concurrency key
+  // becomes a row `q`, whose `since` is the time from which its jobs may start. For a ready key, that time is 1 ms, long past.
   const keys = [
     sample(`${table("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")}`, "1::float8"),
     `SELECT h.* FROM ${table("hold-end")} a, LATERAL ${sample(children("a.prefix"), toNumber("c.element"))} h`,
@@ -120,9 +138,10 @@ export const nextStart = (s: string): string => {
   // Field 3 of a key's limits is the end of its pause (`jobs/storage/limits.ts`).
   const pausedUntil = `(${fields(get(`(${key("n.prefix", "key-limits")} || q.packed)`), 3)}).numbers[3]`
   // A key without jobs is never due.
-  const startOfKey = `GREATEST(COALESCE(${dueOf(s, 1, "q.packed")}, 'Infinity'), q.since, ${pausedUntil})`
-  // The last condition is always true. It lowers the planner's estimate, like that of `children`.
-  return `LATERAL (SELECT ${time(`LEAST(${dueOf(s, 0, NO_KEY)}, min(${startOfKey}))`)} AS due_at,
+  const startOfKey = `GREATEST(COALESCE(${dueOf(schema, 1, "q.packed")}, 'Infinity'), q.since, ${pausedUntil})`
+  // The last condition is always true. It lowers the planner's estimate of rows, so that PostgreSQL does not spend seconds on
+  // compiling the query.
+  return `LATERAL (SELECT ${time(`LEAST(${dueOf(schema, 0, NO_KEY)}, min(${startOfKey}))`)} AS due_at,
           count(*) FILTER (WHERE ${time("q.since")} <= now()) > ${SAMPLED_KEYS} AS has_more
         FROM (${keys} OFFSET 0) q WHERE length(q.packed) = octet_length(q.packed) OFFSET 0)`
 }
