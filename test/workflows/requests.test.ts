@@ -216,6 +216,17 @@ test(
   })
 )
 
+test(
+  "giving up an execution whose code has changed logs the key of a request that stays in effect",
+  Effect.fnUntraced(function*(bank, logs) {
+    yield* Effect.flatten(run(Effect.andThen(bank.charge(), Effect.sleep("1 minute"))))
+    yield* Effect.andThen(deploy(Effect.sleep("1 day")), TestClock.adjust("2 minutes"))
+    yield* interrupt(true)
+    assert.strictEqual((yield* after("1 second")).status, "interrupted")
+    assert.include(logs.join(), `not undone: "charge" with the key ${[...bank.keys.send][0]}`)
+  })
+)
+
 class Bank extends Context.Service<Bank, Array<string>>()("Bank") {}
 
 test(
@@ -237,7 +248,8 @@ test(
 
 const lookupFailures = {
   "a value that is no Option": Effect.succeed("receipt"),
-  "a wrong value": Effect.succeedSome(7)
+  "a wrong value": Effect.succeedSome(7),
+  "a value that is too large": Effect.succeedSome("x".repeat(4_100_000))
 }
 const failures: Record<string, Answer> = { "an error": down, "a timeout": Effect.never }
 

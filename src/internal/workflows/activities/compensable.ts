@@ -31,6 +31,7 @@ import * as Options from "../../base/options/options.ts"
 import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
 import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import type { Wait } from "../replay/eventLoop.ts"
+import { undoNameOf } from "../run/compensations.ts"
 import { CurrentFinalizer } from "../run/finalizers.ts"
 import { CurrentFrame, type Run, type Unanswered } from "../run/runState.ts"
 import { firstAttemptOf } from "../storage/firstAttempts.ts"
@@ -108,11 +109,15 @@ const lookUp = Effect.fnUntraced(function*(run: Run, request: Request) {
   // The function's own clock shows the time of its latest event, which can be long before the request was abandoned.
   run.scheduleClock({ run }, timer, settleTimeMillis, run.now)
   yield* run.awaitDeferred({ run }, timer)
-  const execute = Effect.tap(Effect.orDie(withTimeout(request, "find", () => request.find(key))), (found) => {
-    if (!Option.isOption(found)) return Effect.die(new TypeError("find must succeed with an Option"))
-    return Option.isSome(found) ? checkAnswer(run, request, found.value) : Effect.void
-  })
-  const found = yield* Activity.make({ name: `${name}/find`, success: Schema.Option(success), execute })
+  const result = Schema.Option(success)
+  const execute = Effect.tap(
+    Effect.orDie(withTimeout(request, "find", () => request.find(key))),
+    (found) =>
+      Option.isOption(found)
+        ? checkAnswer(run, name, result, found)
+        : Effect.die(new TypeError("find must succeed with an Option"))
+  )
+  const found = yield* Activity.make({ name: `${name}/find`, success: result, execute })
   if (Option.isSome(found)) return found
   const text = `${formatAddress(run.address)}: the request ${formatElement(name)} had no answer, and find has found ` +
     `nothing under its idempotency key ${
@@ -126,7 +131,7 @@ const lookUp = Effect.fnUntraced(function*(run: Run, request: Request) {
 
 /** Every failure of a callback becomes a defect of its activity, which the engine repeats in a compensation. */
 const undo = Effect.fnUntraced(function*(run: Run, request: Request, recorded: Option.Option<unknown>) {
-  const name = `${request.name}/compensate`
+  const name = undoNameOf(request.name)
   const key = yield* deriveKey(name)
   const finalizer = yield* CurrentFinalizer
   if (finalizer !== undefined) {

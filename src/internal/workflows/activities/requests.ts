@@ -13,14 +13,14 @@
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
 import * as Schema from "effect/Schema"
 import * as Activity from "effect/workflow/Activity"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { findRetryError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import type { Run } from "../run/runState.ts"
-import { isDeclared } from "../storage/exits.ts"
+import { encodeExit, isDeclared } from "../storage/exits.ts"
 import { firstAttemptOf, mayKeyHaveExpired } from "../storage/firstAttempts.ts"
-import { encodeValue } from "../storage/values.ts"
 import { describeError } from "./retries.ts"
 
 /** It is recorded, so a replay makes the same decisions about the next attempt. */
@@ -53,9 +53,11 @@ export const withTimeout = <A, E>(
       Effect.die(new Cause.TimeoutError(`${callback} has not ended within its timeout of ${timeoutMillis} ms`))
   })
 
-/** Dies unless the provider's answer fits `success`. The step would otherwise record a defect, which nothing retries. */
-export const checkAnswer = ({ address }: Run, { name, success }: Request, answer: unknown): Effect.Effect<unknown> =>
-  Effect.orDie(encodeValue({ address, name: `the answer to the request ${formatElement(name)}` }, success, answer))
+/** Dies unless the provider's answer can be stored. The step would otherwise record a defect, which nothing retries. */
+export const checkAnswer = ({ address }: Run, name: string, schema: Schema.Constraint, answer: unknown) => {
+  const subject = { address, name: `the answer to the request ${formatElement(name)}` }
+  return Effect.orDie(encodeExit(subject, { successSchema: schema, errorSchema: Schema.Never }, Exit.succeed(answer)))
+}
 
 const EXPIRED = "The request is not sent again, because its first attempt was more than 12 hours ago, and the " +
   "provider may have forgotten its idempotency key"
@@ -87,7 +89,7 @@ export const makeSendActivity = <E>(
       const message = `${lastFailure() ?? "the attempt was abandoned, for example in a crash"}. ${EXPIRED}`
       return Effect.fail(new UnansweredAttempt({ message, isLast: true, minimumDelayMillis: 0 }))
     }
-    const answer = Effect.tap(withTimeout(request, "send", send), (value) => checkAnswer(run, request, value))
+    const answer = Effect.tap(withTimeout(request, "send", send), (value) => checkAnswer(run, name, success, value))
     return Effect.catchCause(answer, (cause): Effect.Effect<never, E | UnansweredAttempt> => {
       if (!Cause.hasFails(cause) || !cause.reasons.every(isRefusal)) return Effect.fail(toUnanswered(cause))
       if (!isRepetition) return Effect.failCause(cause)

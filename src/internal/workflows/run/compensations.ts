@@ -5,12 +5,16 @@
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
+import * as Predicate from "effect/Predicate"
 import * as Scope from "effect/Scope"
 import type { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { phaseOf } from "../../base/platform/effectInternals.ts"
 import type { KeyScope } from "../activities/idempotencyKeys.ts"
 import type { Run } from "./runState.ts"
+
+/** Returns the name of the activity that undoes a `compensable` request. Its idempotency key has that name too. */
+export const undoNameOf = (request: string): string => `${request}/compensate`
 
 /** A forked caller can outlive the function, and must not send a request during the compensations or after them. */
 export const interruptCallers = ({ unanswered }: Run): Effect.Effect<void> =>
@@ -23,6 +27,19 @@ export const describeUnanswered = ({ unanswered }: Run): ReadonlyArray<string> =
     `effect and is not compensated. Ask the provider for the idempotency key ${formatElement(key)}, and undo the ` +
     "request by hand. In the workflow, fall back only after a refusal, and never race payments"
   )
+
+/** Returns the warning of an execution that an operator has ended although its code does not fit its history. */
+export const describeGivenUp = ({ history, keys }: Run): string => {
+  const isUndone = (name: string) => Predicate.isTagged(history.get(["step", undoNameOf(name), 1])?.value, "Success")
+  const requests = [...history.entries.values()].flatMap(({ request }) =>
+    request === undefined || isUndone(request) ? [] : [`${formatElement(request)} with the key ${keys.derive(request)}`]
+  )
+  return "the execution was interrupted although the code does not fit its history, so compensations may be missing. " +
+    "Review its steps with `workflows get`" +
+    (requests.length === 0
+      ? ""
+      : `. Ask the provider about these requests, which were not undone: ${requests.join(", ")}`)
+}
 
 /**
  * Returns the effect to run when the function or activity of `instance` has failed. It notes that the compensations

@@ -461,7 +461,9 @@ class Driver {
   /** A run that is behind its history may only be the wrong version of the code, so other versions get their chance. */
   #stopForReuse(message: string): Next {
     this.#run.stopsAtOnce ||= !Replay.isBehind(this.#run)
-    return this.#stop(`${message}. An ordinary interrupt compensates the execution`)
+    const advice = "Rename only the later calls, because the history has the first call under its present name. " +
+      "Or run an ordinary interrupt, which compensates the execution"
+    return this.#stop(`${message}. ${advice}`)
   }
 
   #stop(message: string): Next {

@@ -32,7 +32,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { allowLateNotification } from "../../store/watches/watch.ts"
 import { interruptChildrenOfFailure, protectChildren, warnOfDiscardedChildren } from "../run/children.ts"
-import { describeUnanswered } from "../run/compensations.ts"
+import { describeGivenUp, describeUnanswered } from "../run/compensations.ts"
 import { MAX_COMMIT_BYTES } from "../run/history.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Idle, Run } from "../run/runState.ts"
@@ -57,9 +57,6 @@ const MAX_STORED_WAITS = 100
 
 /** Limits on the time after which a stopped execution is offered again to the workers that have not tried it. */
 const OFFER_DELAY_MILLIS = { minimum: 20_000, maximum: 5 * 60_000 }
-
-const GIVEN_UP = "the execution was interrupted although the code does not fit its history, so compensations may be " +
-  "missing. Review its steps with `workflows get`"
 
 const encodeResult = ({ address, owner }: Run, exit: Exits.AnyExit) =>
   Exits.orDefectExit(Exits.encodeExit({ address, name: "the result" }, owner.workflow, exit))
@@ -95,7 +92,7 @@ const describeResult = (run: Run, exit: Exits.AnyExit, result: Exits.StoredExit)
 /** Warns of what an execution may have left in effect. Each text is its own kind, so that none counts as a repeat. */
 const warnOfOpenRequests = (run: Run, { status }: State): Effect.Effect<void> =>
   Effect.forEach([
-    ...run.mayLackCompensations ? [GIVEN_UP] : [],
+    ...run.mayLackCompensations ? [describeGivenUp(run)] : [],
     ...run.finalizers.givenUp.map((name) => `an unsafe interrupt has given up ${name}, so its work may be missing`),
     ...status === "succeeded" ? describeUnanswered(run) : []
   ], (problem) => {
