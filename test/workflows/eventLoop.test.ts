@@ -216,7 +216,7 @@ describe("the marks of a workflow's event loop", () => {
   it("must be committed before a call that every later run has to reach, and only once", () => {
     const { loop } = start((wait) => wait("charge", "call"))
     const beforeStart = () => {
-      loop.markBeforeStart([...loop.unstarted])
+      loop.prepareStart([...loop.unstarted])
       return [loop.hasNewEvents, loop.takeMarks()]
     }
     loop.markedFirst.add("charge")
