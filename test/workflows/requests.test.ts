@@ -313,7 +313,8 @@ const refundOf = (answer: Answer) =>
 const undoneBy = (undo: Body): Body =>
   Effect.andThen(Workflow.withCompensation(Effect.void, () => Effect.asVoid(Effect.orDie(undo))), soldOut)
 
-const everyHour = Activity.retry({ name: "refund", schedule: Schedule.spaced("1 hour") })
+const everyHour = (refund: ReturnType<typeof refundOf>) =>
+  Activity.retry(refund, { schedule: Schedule.spaced("1 hour") })
 
 const repetitions: Record<string, (count: Answer) => Body> = {
   "crashes": (count) => undoneBy(refundOf(Effect.andThen(count, Effect.die("unparsable")))),
