@@ -1,7 +1,7 @@
 import { Effect, Exit, type Layer, Schedule, Schema } from "effect"
 import { type BackendError, DgenWorkflow, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { SqlClient } from "effect/sql"
-import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
+import { type Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { describe, expect, it } from "tstyche"
 
 const Order = Workflow.make("Order", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })

@@ -338,11 +338,15 @@ workflowSuite("compensable activities", (test) => {
   )
 
   test(
-    "under SuspendOnFailure, the tools advise a retry, which repeats the failed activity although a sibling has ended later",
+    "under SuspendOnFailure, the tools advise a retry, which repeats the refused request although a sibling has ended later",
     Effect.gen(function*() {
       const log: Array<string> = []
-      const flight = undoable(log, "flight", Effect.suspend(() => log.length <= 2 ? Effect.fail("down") : Effect.void))
-      const trip = concurrently(undoable(log, "hotel", Effect.sleep(300)), flight)
+      const flight = undoable(
+        log,
+        "flight",
+        Effect.suspend(() => log.length <= 2 ? Effect.fail("refused") : Effect.void)
+      )
+      const trip = concurrently(Effect.uninterruptible(step(log, "hotel", Effect.sleep(300))), flight)
       yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => trip))
       const { id, problem } = yield* Effect.andThen(start(), untilStatus("stopped"))
       const { from } = yield* Tenant.transact(Admin.workflows.retry("Flow", id))

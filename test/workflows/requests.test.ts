@@ -227,6 +227,44 @@ test(
   })
 )
 
+test(
+  "a request that an unsafe interrupt has abandoned in a stopped execution is undone across replays",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = Effect.never
+    const quote = Activity.make({ name: "quote", execute: Effect.void })
+    yield* run(Effect.andThen(quote, bank.charge()))
+    yield* Effect.andThen(Admin.workflows.stopAll("Order", "quote"), interrupt(true))
+    assert.strictEqual((yield* after("4 minutes")).status, "interrupted")
+    assert.deepStrictEqual([bank.count("send"), bank.count("compensate found receipt")], [1, 1])
+  })
+)
+
+test(
+  "a retry refuses an execution whose scoped finalizer has run an activity",
+  Effect.fnUntraced(function*() {
+    const activity = (name: string) => Activity.make({ name, execute: Effect.void })
+    yield* run(Effect.andThen(Effect.acquireRelease(activity("charge"), () => activity("refund")), Effect.die("bug")))
+    yield* after(1)
+    const refusal = yield* Effect.flip(Tenant.transact(Admin.workflows.retry("Order", "1", { force: true })))
+    assert.include(refusal.message, "this execution is over")
+  })
+)
+
+test(
+  "an execution that ends without a request that a forced retry has discarded logs its key",
+  Effect.fnUntraced(function*(bank, logs) {
+    let isPaid = false
+    bank.send = Effect.never
+    const check = Activity.make({ name: "check", success: Schema.Boolean, execute: Effect.sync(() => isPaid) })
+    yield* run(Effect.flatMap(check, (paid) => paid ? Effect.void : Effect.asVoid(bank.charge())))
+    yield* Admin.workflows.stopAll("Order", "check")
+    isPaid = true
+    yield* Tenant.transact(Admin.workflows.retry("Order", "1", { from: "check", force: true }))
+    assert.strictEqual((yield* after("1 minute")).status, "succeeded")
+    assert.match(logs.join(), new RegExp(`has discarded the request "charge".*${[...bank.keys.send][0]}`))
+  })
+)
+
 class Bank extends Context.Service<Bank, Array<string>>()("Bank") {}
 
 test(
@@ -251,7 +289,11 @@ const lookupFailures = {
   "a wrong value": Effect.succeedSome(7),
   "a value that is too large": Effect.succeedSome("x".repeat(4_100_000))
 }
-const failures: Record<string, Answer> = { "an error": down, "a timeout": Effect.never }
+const failures: Record<string, Answer> = {
+  "an error": down,
+  "a timeout": Effect.never,
+  "a RetryAfter": Effect.fail(new Jobs.RetryAfter({ delay: "13 minutes" }))
+}
 
 for (const [callback, all] of [["find", { ...failures, ...lookupFailures }], ["compensate", failures]] as const) {
   for (const [failure, answer] of Object.entries(all)) {

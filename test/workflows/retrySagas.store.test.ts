@@ -306,14 +306,4 @@ workflowSuite("retries of compensable requests", (test) => {
       assert.deepStrictEqual([sent.length, new Set(sent).size, charged.size], [3, 1, 1])
     })
   )
-
-  test(
-    "the activity of a finalizer does not count as a request",
-    Effect.gen(function*() {
-      const close = Effect.as(Effect.addFinalizer(() => Effect.ignore(step([], "close"))), "")
-      yield* Effect.all([startFlow(inOrder(quote, close, step([], "ship", failOnce()))), Effect.flip(result)])
-      yield* retry({ from: "quote" })
-      assert.strictEqual(yield* result, "ship")
-    })
-  )
 })

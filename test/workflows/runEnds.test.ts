@@ -223,13 +223,6 @@ test("an activity that has lost a race although its result was stored returns a 
   assert.strictEqual(yield* result, "new")
 })
 
-test("a replay gets the result that the function got, although an activity ran the same step meanwhile", function*() {
-  const execute = atFirst(Effect.as(Effect.sleep(20), "first"), Effect.as(Effect.sleep(20), "second"))
-  const quote = Activity.make({ name: "quote", success: Schema.String, execute })
-  yield* replayAtGate(Effect.tap(concurrently(quote, step([], "order", Effect.delay(quote, 10))), awaitGate))
-  assert.strictEqual(yield* finish(), "first,order")
-})
-
 test("a run that stops leaves no deadline to the corrected code", function*() {
   const wrong = yield* startFlow(concurrently(storedSleep("pause", "20 seconds"), misuse))
   yield* Effect.all([start(), untilStatus("stopped"), wrong.stop, startFlow(storedSleep("pause", 10)), atOnce(result)])

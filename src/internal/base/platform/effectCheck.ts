@@ -78,7 +78,7 @@ const showsFinalizers = (): boolean =>
     let wrapped = 0
     Internals.wrapFinalizers(scope, () => {
       const number = ++wrapped
-      return () => Effect.sync(() => void seen.push(number))
+      return () => Effect.asVoid(Effect.sync(() => seen.push(number)))
     })
     Effect.runFork(Scope.close(scope, Exit.void))
     return [...seen, Internals.phaseOf(scope)].join() ===

@@ -201,7 +201,9 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
       if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
       failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, reason)
       const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
-      yield* run.retries.during(failing, waitInActivity(run, delayMillis))
+      const backoff = run.retries.during(failing, waitInActivity(run, delayMillis))
+      // Every failure of a `compensable` request's compensation is a problem, so that an operator can give it up.
+      yield* finalizer?.undoes === undefined ? backoff : run.finalizers.whileCrashed(finalizer, exit.cause, backoff)
     }
     const frame = yield* CurrentFrame
     frame!.call!.nestedKeys.clear()

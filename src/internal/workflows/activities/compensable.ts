@@ -143,14 +143,13 @@ const undo = Effect.fnUntraced(function*(run: Run, request: Request, recorded: O
   yield* Activity.make({ name, execute: Effect.orDie(Effect.asVoid(execute)) })
 })
 
-/** Whether any run may have sent an open attempt. */
-const mayBeSent = ({ history, loop }: Run, name: string, wait: Wait): boolean =>
-  !wait.wasCancelled && history.get(firstAttemptOf(name)) !== undefined &&
-  (loop.marks.awaitedEarlier.has(wait.id) || !loop.unstarted.has(wait))
+/** Whether any run may have started an open attempt. */
+const mayHaveStarted = ({ loop }: Run, wait: Wait): boolean =>
+  !wait.wasCancelled && (loop.marks.awaitedEarlier.has(wait.id) || !loop.unstarted.has(wait))
 
 /** Follows the attempts of one request, to tell the compensation what it must undo. */
 class Attempts {
-  /** The exit of the latest attempt that may have been sent. One in progress counts as interrupted. */
+  /** The exit of the latest attempt that has ended or was cancelled. */
   #latest: Exit.Exit<unknown, unknown> | undefined
   #lastFailure: string | undefined
   readonly #run: Run
@@ -167,20 +166,23 @@ class Attempts {
     return this.#latest === undefined ? Option.none() : Exit.getSuccess(this.#latest)
   }
 
+  /** It depends only on the history, because a replay must compensate as the earlier runs did. */
   get mayBeInEffect(): boolean {
-    const firstAttempt = this.#run.history.get(firstAttemptOf(this.#name))
-    if (this.#latest === undefined) return firstAttempt?.isRetried === true
-    if (Exit.isSuccess(this.#latest)) return true
-    const { cause } = this.#latest
-    if (Cause.hasInterruptsOnly(cause)) return firstAttempt !== undefined
-    return Cause.hasDies(cause) || isUnansweredAttempt(Cause.squash(cause))
+    const exit = this.#latest
+    if (exit === undefined || (Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))) {
+      return this.#hasFirstAttempt
+    }
+    return Exit.isSuccess(exit) || Cause.hasDies(exit.cause) || isUnansweredAttempt(Cause.squash(exit.cause))
+  }
+
+  get #hasFirstAttempt(): boolean {
+    return this.#run.history.get(firstAttemptOf(this.#name)) !== undefined
   }
 
   /** Makes one attempt. If its caller is interrupted, an attempt that may have been sent is awaited all the same. */
   make(number: number) {
     const run = this.#run
-    const earlier = this.#latest
-    this.#latest = Exit.interrupt()
+    const isFirst = !this.#hasFirstAttempt
     const key = toEventKey(["step", this.#name, number])
     run.loop.markedFirst.add(key)
     // The attempt's own fiber keeps the exit, because the fiber that has started it may be interrupted.
@@ -189,8 +191,10 @@ class Attempts {
       const wait = run.loop.waits.get(key)
       // Without a wait, no request is open. The attempt may instead be blocked on a result that no longer decodes.
       if (wait === undefined) return Fiber.interrupt(fiber)
-      if (!mayBeSent(run, this.#name, wait)) {
-        return Effect.andThen(Fiber.interrupt(fiber), Effect.sync(() => this.#latest = earlier))
+      if (!this.#hasFirstAttempt || !mayHaveStarted(run, wait)) {
+        // The commit of the entry has found the interrupt, so nothing was sent after all.
+        if (isFirst) run.history.remove(firstAttemptOf(this.#name))
+        return Fiber.interrupt(fiber)
       }
       // A run that an operator has given up may have left its history here, and then never starts the attempt.
       return run.isGivenUp && run.loop.isPastHistory ? Fiber.interrupt(fiber) : Effect.asVoid(Fiber.await(fiber))
@@ -233,9 +237,10 @@ export const runCompensable = Effect.fnUntraced(function*(options: { readonly na
     return yield* reject("call it in the workflow's function, and not inside an activity or a compensation")
   }
   // A second call would have the same keys, and would compensate the same request twice.
-  if (run.loop.nextOrdinal(`~compensable/${name}`) > 1 || run.loop.isKnown(toEventKey(["step", name, 1]))) {
+  if (run.requestNames.has(name) || run.loop.isKnown(toEventKey(["step", name, 1]))) {
     return yield* reportReuse(frame, `the request ${formatElement(name)} ${REUSED_REQUEST}`)
   }
+  run.requestNames.add(name)
   const request: Request = { ...parsed.success, key: yield* deriveKey(name) }
   const attempts = new Attempts(run, request)
   const caller = yield* Effect.fiber

@@ -28,6 +28,16 @@ export const describeUnanswered = ({ unanswered }: Run): ReadonlyArray<string> =
     "request by hand. In the workflow, fall back only after a refusal, and never race payments"
   )
 
+/** Returns the warnings about requests that a forced retry has discarded, and that the function has not reached again. */
+export const describeDiscarded = ({ history, keys, requestNames }: Run): ReadonlyArray<string> =>
+  [...history.entries.values()].flatMap(({ isRetried, request }) =>
+    request === undefined || !isRetried || requestNames.has(request) ? [] : [
+      `a forced retry has discarded the request ${formatElement(request)}, which had no answer and is not ` +
+      `compensated. Ask the provider for the idempotency key ${formatElement(keys.derive(request))}, and undo the ` +
+      "request by hand if it has arrived"
+    ]
+  )
+
 /** Returns the warning of an execution that an operator has ended although its code does not fit its history. */
 export const describeGivenUp = ({ history, keys }: Run): string => {
   const isUndone = (name: string) => Predicate.isTagged(history.get(["step", undoNameOf(name), 1])?.value, "Success")

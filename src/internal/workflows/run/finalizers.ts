@@ -31,7 +31,7 @@ import { wrapFinalizers } from "../../base/platform/effectInternals.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
-import { type Address, FAILED_FINALIZERS, formatAddress, listGivenUp } from "../storage/layout.ts"
+import { type Address, COMPENSATION, FAILED_FINALIZERS, formatAddress, listGivenUp } from "../storage/layout.ts"
 import type { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 import type { Lease } from "./lease.ts"
@@ -44,6 +44,7 @@ interface Run {
   readonly lease: Lease
   readonly services: FunctionContext
   readonly owner: { readonly isReadOnly: boolean }
+  readonly functionExit: Exit.Exit<unknown, unknown> | undefined
   readonly exit: unknown
   readonly now: number
 }
@@ -150,7 +151,9 @@ export class Finalizers {
   unlessGivenUp(key: string, call: Effect.Effect<void>): Effect.Effect<void> {
     return Effect.withFiber((fiber) => {
       const finalizer = fiber.getRef(CurrentFinalizer)
-      return finalizer !== undefined && this.isGivenUp(finalizer) && !this.#run.loop.isMarked(key) ? dieAsGivenUp : call
+      if (finalizer === undefined) return call
+      this.#noteScopedWork()
+      return this.isGivenUp(finalizer) && !this.#run.loop.isMarked(key) ? dieAsGivenUp : call
     })
   }
 
@@ -240,6 +243,18 @@ export class Finalizers {
   /** `resume` repeats only the activities that a stop has named, so that the operator has asked the provider about each. */
   get #namedExpiries(): ReadonlyArray<Expiry> {
     return [...this.#expiries].slice(0, MAX_NAMED_EXPIRIES)
+  }
+
+  /**
+   * Notes that compensations have begun, if a finalizer of a failed function makes a call. A finalizer of the function's own
+   * scope, as from `Effect.acquireRelease`, may refund too, and an operator's retry would then ship the order unpaid.
+   */
+  #noteScopedWork(): void {
+    const { functionExit, loop } = this.#run
+    if (!loop.hasEnded || functionExit?._tag !== "Failure" || loop.marks.noted.has(COMPENSATION)) return
+    loop.note(COMPENSATION)
+    // This makes the driver commit the note before it starts the call.
+    loop.hasNewEvents = true
   }
 
   #close(finalizer: Finalizer, instance: WorkflowInstance["Service"], close: Effect.Effect<void>): Effect.Effect<void> {

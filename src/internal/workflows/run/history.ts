@@ -165,6 +165,15 @@ export class History {
     this.remember(path, entry)
   }
 
+  /** Removes an entry if it exists, and stages that. */
+  remove(path: Layout.Path): void {
+    const entry = this.get(path)
+    if (entry === undefined) return
+    this.heapBytes -= valueBytes(entry)
+    this.entries.delete(Layout.toEventKey(path))
+    this.stageUpdate((tx) => Effect.sync(() => Chunks.clear(tx, this.keyOf(path))))
+  }
+
   /** Returns the path for the marks of one commit. Paths that are never written leave harmless holes. */
   nextMarkRow(): Layout.Path {
     const number = this.#markRowCount

@@ -124,6 +124,8 @@ export class Run {
   readonly calls = new Calls(this)
   readonly retries = new Retries(this)
   readonly finalizers = new Finalizers(this)
+  /** The names of the `compensable` requests that the function has reached. */
+  readonly requestNames = new Set<string>()
   /** The `compensable` requests that the function has reached, and whose value their caller has not received. */
   readonly unanswered = new Set<Unanswered>()
   /** Answers `DgenWorkflow.patched`, which chooses between old and new code. */

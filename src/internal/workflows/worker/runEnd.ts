@@ -32,7 +32,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { allowLateNotification } from "../../store/watches/watch.ts"
 import { interruptChildrenOfFailure, protectChildren, warnOfDiscardedChildren } from "../run/children.ts"
-import { describeGivenUp, describeUnanswered } from "../run/compensations.ts"
+import { describeDiscarded, describeGivenUp, describeUnanswered } from "../run/compensations.ts"
 import { MAX_COMMIT_BYTES } from "../run/history.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Idle, Run } from "../run/runState.ts"
@@ -92,7 +92,7 @@ const describeResult = (run: Run, exit: Exits.AnyExit, result: Exits.StoredExit)
 /** Warns of what an execution may have left in effect. Each text is its own kind, so that none counts as a repeat. */
 const warnOfOpenRequests = (run: Run, { status }: State): Effect.Effect<void> =>
   Effect.forEach([
-    ...run.mayLackCompensations ? [describeGivenUp(run)] : [],
+    ...run.mayLackCompensations ? [describeGivenUp(run)] : describeDiscarded(run),
     ...run.finalizers.givenUp.map((name) => `an unsafe interrupt has given up ${name}, so its work may be missing`),
     ...status === "succeeded" ? describeUnanswered(run) : []
   ], (problem) => {

@@ -78,7 +78,8 @@ const describeCompensated = ({ problem, status }: Layout.State): string =>
 const describeSucceeded = (requests: ReadonlyArray<DiscardedRequest>): string =>
   sentence("it would discard compensable requests that have succeeded", quote(requests.map(({ name }) => name))) +
   "They could then stay in effect without a compensation, so --force does not override this. Name a step after them " +
-  "with --from or { from }, or run `workflows interrupt`, which undoes them. The execution is unchanged"
+  "with --from or { from }, or run `workflows interrupt`, which undoes them. If an ordinary activity has stopped " +
+  "the execution under SuspendOnFailure, `workflows resume` repeats only that activity. The execution is unchanged"
 
 /** The texts of what `force` overrides. The names of the steps go between the problem and the advice. */
 const RISKS = {
