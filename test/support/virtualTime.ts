@@ -93,7 +93,7 @@ export const withVirtualTime = <A, E, R>(
         duration: hungAfter,
         orElse: () => Effect.die(new Error(`The test did not end within ${hungAfter} of virtual time.`))
       }),
-      Effect.provideService(Clock.Clock, asVirtual(timeline.toClock())),
+      Effect.provideService(Clock.Clock, asVirtual(Object.assign(timeline.toClock(), { timeline }))),
       withLocalDigest,
       Effect.ensuring(Effect.sync(stop))
     )
@@ -145,7 +145,10 @@ export const withManualTime = (startMillis: number) => <A, E, R>(test: Effect.Ef
 export const pass = (duration: Duration.Input): Effect.Effect<void> =>
   idle.pipe(Effect.andThen(TestClock.adjust(duration)), Effect.andThen(idle))
 
-/** Sets the clock of `withManualTime` in one step, as after a downtime. An open tenant layer would poll through all of it. */
+/**
+ * Sets the clock of `withManualTime` or `withVirtualTime` in one step, as after a downtime. An open tenant layer would poll
+ * through all of it.
+ */
 export const jumpTo = (millis: number): Effect.Effect<void> => {
   const jump = Clock.clockWith((clock) => Effect.sync(() => (clock as ManualClock).timeline.moveTo(millis)))
   return idle.pipe(Effect.andThen(jump), Effect.andThen(idle))

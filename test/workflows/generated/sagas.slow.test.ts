@@ -6,20 +6,16 @@ import { assert, describe, it } from "@effect/vitest"
 import { Array, Effect } from "effect"
 import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
-import { format, generate, nodesOf, type Saga } from "./sagas/program.ts"
+import { HOUR } from "./sagas/journal.ts"
+import { format, GATE_SEEDS, generate, nodesOf, REUSED_NAME, type Saga } from "./sagas/program.ts"
 import { runSaga } from "./sagas/run.ts"
-
-const GATE_SEEDS = 60
-
-/** In these sagas, an operator retries a request that was in progress at a timeout, whose event the retry keeps. */
-const REGRESSION_SEEDS = [61, 933, 1495]
 
 /** Asserts that a saga violates nothing, and returns the number of its commits. */
 const verify = Effect.fnUntraced(function*(saga: Saga) {
-  const { commits, ends, ledger, logs, violations } = yield* runSaga(saga)
+  const { commits, ends, journal, logs, violations } = yield* runSaga(saga)
   if (violations.length === 0) return commits
   const { root, ...events } = saga
-  const details = [events, ...ends, ...ledger].map((each) => JSON.stringify(each))
+  const details = [events, ...ends, ...journal].map((each) => JSON.stringify(each))
   return assert.fail([violations.join("; "), format(root), ...details, ...logs].join("\n"))
 })
 
@@ -29,14 +25,18 @@ describe("generated sagas", () => {
     const kinds = Array.dedupe(sagas.flatMap(({ root }) => nodesOf(root)).map(({ kind }) => kind))
     const choices = ["afterRefusal", "afterError", "afterTimeout", "race", "namedRace"]
     const groups = ["sequence", "all", "pool", "deadline", "fork", "forkDetach", "child"]
-    assert.sameMembers(kinds, ["request", "ship", "sleep", ...choices, ...groups])
+    assert.sameMembers(kinds, ["request", "take", "debit", "ship", "sleep", ...choices, ...groups])
     assert.includeMembers(sagas.map(({ crash }) => crash?.kind), ["before", "after", "shutdown"])
     assert.includeMembers(sagas.map(({ cancel }) => cancel?.isUnsafe), [true, false])
-    assert.include(sagas.map(({ cancel }) => cancel?.commit), 0)
+    assert.include(sagas.map(({ cancel }) => cancel?.number), 0)
     assert.includeMembers(sagas.map(({ fault }) => fault?.isDeploy), [true, false])
+    assert.includeMembers(sagas.map(({ fault }) => fault?.millis), [10.5 * HOUR, 30 * HOUR, Infinity])
+    assert.include(sagas.map(({ fault }) => fault?.labels), REUSED_NAME)
+    assert.includeMembers(sagas.map(({ crash }) => crash?.downMillis), [0, 10 * HOUR, 48 * HOUR])
+    assert.includeMembers(sagas.map(({ suspendsOnFailure }) => suspendsOnFailure), [true, false])
   })
 
-  for (const seed of Array.dedupe([...seeds(byTier({ quick: GATE_SEEDS, full: 300 })), ...REGRESSION_SEEDS])) {
+  for (const seed of seeds(byTier({ quick: GATE_SEEDS, full: 300 }))) {
     it.live(`an ended saga owes nothing, through cancellations, crashes, bad deploys and an operator's retries (seed ${seed})`, () =>
       verify(generate(seed)))
   }
@@ -50,8 +50,10 @@ describe("generated sagas", () => {
         const saga = { ...generated, orders: generated.orders.slice(1, 2).map((order) => ({ ...order, name: "a" })) }
         const commits = yield* verify({ ...saga, cancel: undefined, crash: undefined })
         for (let commit = 1; commit <= commits; commit++) {
-          const crash = { commit: commit + commit % 4, kind: commit % 3 === 0 ? "before" : "after" } as const
-          yield* verify({ ...saga, cancel: { commit, isUnsafe: commit % 5 === 0 }, crash })
+          const kind = commit % 3 === 0 ? "before" : "after"
+          const downMillis = commit % 2 === 0 ? 48 * HOUR : 0
+          const crash = { after: "commit", number: commit + commit % 4, kind, downMillis } as const
+          yield* verify({ ...saga, cancel: { after: "commit", number: commit, isUnsafe: commit % 5 === 0 }, crash })
         }
       }))
   }

@@ -1,58 +1,81 @@
-/** Judges a saga by the provider's ledger, the ends of its executions, the logs and `problems`. It has no model of the engine. */
-import { nodesOf, type Saga } from "./program.ts"
-import type { Line, Provider } from "./provider.ts"
+/** Judges the ends of a saga's executions by the provider's ledger, the store's counters and the logs. It has no model of the engine. */
+import { findInCalls, listViolated, type Rules } from "./checkCalls.ts"
+import { callsOf, has, historyOf, isUnanswered, type Journal } from "./journal.ts"
+import { FINALIZER, nodesOf, type Saga } from "./program.ts"
+import type { Provider } from "./provider.ts"
+import { counterOf } from "./workflows.ts"
 
 export interface End {
   readonly execution: string
   readonly id: string
   readonly status: string
-  /** The result of a success. */
-  readonly receipts: ReadonlyArray<number>
+  /** The result of a success: the nodes on which it relies. */
+  readonly names: ReadonlyArray<string>
 }
 
 export interface Observation {
   readonly provider: Provider
+  readonly journal: Journal
+  /** How often each `activityTx` has committed. */
+  readonly counters: ReadonlyMap<string, number>
+  /** The compensations and finalizers that the operator has given up, each as its execution and its name. */
+  readonly givenUp: ReadonlySet<string>
   readonly ends: ReadonlyArray<End>
   readonly logs: ReadonlyArray<string>
   readonly problems: ReadonlyArray<string>
 }
 
-export const hasEnded = ({ status }: End): boolean => ["succeeded", "failed", "interrupted"].includes(status)
+export const hasEnded = ({ status }: Pick<End, "status">): boolean =>
+  ["succeeded", "failed", "interrupted"].includes(status)
 
 /**
- * The operator undoes by hand whatever they give up, so that is no exception. An unsafe cancellation gives a compensation up
- * too if it meets a stopped execution, and then only the log says so.
+ * An unsafe cancellation that meets a stopped execution gives compensations up, and only the log says so. The operator
+ * undoes by hand whatever they give up, so that is no exception.
  */
-const isGivenUp = ({ cancel }: Saga, { execution, name }: Line, logs: ReadonlyArray<string>): boolean =>
-  cancel?.isUnsafe === true && execution === "a" &&
-  logs.some((log) => log.includes(`key "a": an unsafe interrupt has given up the compensation of "${name}"`))
+const isLostByCancellation = ({ cancel }: Saga, { execution, id }: End, name: string, logs: ReadonlyArray<string>) => {
+  const warning = new RegExp(`has given up [^"]*"(undo )?${name}"|compensations may be missing`)
+  return cancel?.isUnsafe === true && execution === "a" && logs.some((log) => log.includes(id) && warning.test(log))
+}
 
-/**
- * The run after a crash or a shutdown sends a request again, and so waits for it. A request is therefore abandoned for good
- * only by its own timeout, or if the repeated activity throws.
- */
-const isAbandoned = ({ fault }: Saga, { answer, name }: Line): boolean => answer === "late" || fault?.name === name
+const rulesOfNode = (saga: Saga, end: End, name: string, observation: Observation): Rules => {
+  const { counters, givenUp, journal, logs, provider } = observation
+  const { execution, id, names, status } = end
+  const history = historyOf(journal, execution, name)
+  const applied = provider.countApplied(execution, name) + (counters.get(counterOf(execution, name)) ?? 0)
+  const undone = provider.countUndone(execution, name) + (counters.get(counterOf(execution, `undo ${name}`)) ?? 0)
+  const isLost = isLostByCancellation(saga, end, name, logs)
+  const always = { "has taken effect twice": applied > 1, "was undone twice": undone > 1 }
+  if (name === FINALIZER) return { ...always, "has not run": has(history, "finalizer") && undone === 0 && !isLost }
+  if (status === "succeeded") {
+    const warnings = logs.filter((log) => log.includes(id) && /may be in effect/.test(log) && log.includes(`"${name}"`)).length
+    const isHeld = provider.countApplied(execution, name) > 0 && !names.includes(name)
+    return {
+      ...always,
+      "is part of a success, but has not taken effect": names.includes(name) && applied === 0,
+      "was compensated after a success": has(history, "find", "undo") || undone > 0,
+      "has caused a warning in vain": names.includes(name) && warnings > 0,
+      [`may be in effect after a success, with ${warnings} warnings`]: (isHeld || isUnanswered(history)) && warnings !== 1
+    }
+  }
+  const lookup = callsOf(history, "find").findLast(({ end }) => end === "answered")
+  const isGivenUp = isLost || givenUp.has(`${execution} ${name}`)
+  const isMissed = lookup?.hasFound === false && !isGivenUp
+  const isStray = provider.ledger.some(({ answer, key }) => key === lookup?.key && answer === "stray")
+  return {
+    ...always,
+    "is in effect after the end": applied > undone && !isLost && !(isStray && lookup?.hasFound === false),
+    "was undone, but has not taken effect": undone > applied,
+    "has no answer, and was not looked up": isUnanswered(history) && lookup === undefined && !isGivenUp,
+    "was not found, and no warning has its key": isMissed && !logs.some((log) => log.includes(lookup.key))
+  }
+}
 
-const isExcepted = (saga: Saga, line: Line, logs: ReadonlyArray<string>): boolean =>
-  (line.wasMissed && isAbandoned(saga, line)) || isGivenUp(saga, line, logs) || line.isDiscarded
-
-const findInEnd = (saga: Saga, end: End, { logs, problems, provider: { ledger } }: Observation): Array<string> => {
-  const { execution, id, receipts, status } = end
-  if (!hasEnded(end)) return [`${execution} has not ended, but is ${status}: ${problems.join("; ")}`]
-  const held = ledger.filter((line, receipt) =>
-    line.execution === execution && line.undone === 0 && !isExcepted(saga, line, logs) && !receipts.includes(receipt)
+const findInEnd = (saga: Saga, end: End, observation: Observation): Array<string> => {
+  const { execution, status } = end
+  if (!hasEnded(end)) return [`${execution} has not ended, but is ${status}: ${observation.problems.join("; ")}`]
+  return [FINALIZER, ...nodesOf(saga.root).map(({ name }) => name)].flatMap((name) =>
+    listViolated(`${name} of ${execution}`, rulesOfNode(saga, end, name, observation))
   )
-  if (status !== "succeeded") return held.map(({ name }) => `${execution} has ended, but ${name} is in effect`)
-  const countWarnings = (name: string) =>
-    logs.filter((line) => line.includes(id) && line.includes(`compensable activity "${name}"`)).length
-  const used = receipts.map((receipt) => ledger[receipt]!)
-  return [
-    ...used.flatMap(({ name, undone }) => undone > 0 ? [`${execution} has succeeded, but ${name} was undone`] : []),
-    ...used.flatMap(({ name }) => countWarnings(name) > 0 ? [`${execution} has warned of ${name} in vain`] : []),
-    ...held.flatMap(({ name }) =>
-      countWarnings(name) === 1 ? [] : [`${execution} also holds ${name}, with ${countWarnings(name)} warnings`]
-    )
-  ]
 }
 
 /** No interrupt reaches a detached fork, so it can start a child, whose requests are its own. */
@@ -62,13 +85,16 @@ const isInDetachedChild = ({ root }: Saga, execution: string): boolean =>
   )
 
 export const findViolations = (saga: Saga, observation: Observation): Array<string> => {
-  const { ledger, senders, strayUndos } = observation.provider
-  const hasSentEarly = saga.cancel?.commit === 0 &&
-    [...senders].some((execution) => execution.startsWith("a") && !isInDetachedChild(saga, execution))
+  const { journal, provider: { ledger, undos } } = observation
+  const hasSentEarly = saga.cancel?.number === 0 &&
+    callsOf(journal, "send").some(({ execution }) => execution.startsWith("a") && !isInDetachedChild(saga, execution))
+  const strayUndos = undos.filter(({ execution, name, receipt }) =>
+    receipt !== undefined && (ledger[receipt]?.execution !== execution || ledger[receipt].name !== name)
+  )
   return [
     ...observation.ends.flatMap((end) => findInEnd(saga, end, observation)),
-    ...ledger.flatMap(({ execution, name, undone }) => undone > 1 ? [`${execution} has undone ${name} twice`] : []),
-    ...Array.from(strayUndos, (execution) => `${execution} has undone a request that it has not made`),
+    ...findInCalls(saga, journal),
+    ...strayUndos.map(({ execution, name }) => `${name} of ${execution} has undone another request`),
     ...hasSentEarly ? ["a was cancelled before its first run, but has sent a request"] : []
   ]
 }

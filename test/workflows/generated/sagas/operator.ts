@@ -1,86 +1,129 @@
 /**
- * An operator who does what the tools advise, and nothing else. Each action depends on the words that ask for it, so
- * advice that is missing or wrong shows in the provider's ledger.
+ * An operator who does what the tools advise. Each action depends on the words that ask for it, so advice that is missing
+ * or wrong shows in the provider's ledger. The operator also notes each problem that should not have needed a person.
  */
-import { Effect, Result } from "effect"
+import { Clock, Effect, Result } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import { nodesOf, type Saga } from "./program.ts"
-import { ARRIVAL_MILLIS, type Provider } from "./provider.ts"
-import { Order } from "./workflows.ts"
+import { listViolated } from "./checkCalls.ts"
+import { callsOf, has, historyOf, HOUR, isCall, isUnanswered, type Journal, since } from "./journal.ts"
+import type { RetryOptions } from "./probes.ts"
+import { FINALIZER, nodesOf, REUSED_NAME, type Saga } from "./program.ts"
+import type { Provider } from "./provider.ts"
+import { workflowOf } from "./workflows.ts"
 
-type Problem = Effect.Success<ReturnType<typeof Admin.tenants.problems>>["items"][number]
-type Options = Parameters<typeof Admin.workflows.retry>[2] & {}
+export type Problem = Effect.Success<ReturnType<typeof Admin.tenants.problems>>["items"][number]
 
-export const makeOperator = ({ operator, root }: Saga, { isInEffect, ledger }: Provider) => {
-  const requests = new Set(nodesOf(root).flatMap((node) => node.kind === "request" ? [node.name] : []))
-  const inEffect = (execution: string) => ledger.filter((line) => line.execution === execution && line.undone === 0)
-  /** The executions that were retried after a failure under `SuspendOnFailure`. After the next, they are interrupted. */
-  const retried = new Set<string>()
+/** A shorter outage must not need an operator. */
+const TOLERATED_MILLIS = 11 * HOUR
 
-  const retry = (workflow: string, execution: string, options: Options) =>
-    Effect.result(Effect.map(Tenant.transact(Admin.workflows.retry(workflow, execution, options)), (plan) => {
-      for (const line of inEffect(execution)) line.isDiscarded ||= plan.repeated.some(({ name }) => name === line.name)
-      return plan
-    }))
+/** Longer than any compensation is under way. */
+const MANUAL_WORK_MILLIS = 4_000
 
-  const settleByHand = Effect.fnUntraced(function*(workflow: string, execution: string, { error, remedy }: Problem) {
-    const settle = Effect.sync(() => {
-      for (const line of inEffect(execution)) if (error?.includes(`the compensation of "${line.name}"`)) line.undone++
-    })
-    const giveUp = Tenant.transact(Admin.workflows.interrupt(workflow, execution, { unsafe: true }))
-    const order = remedy.includes("first give it up") ? [giveUp, settle] : [settle, giveUp]
-    // Work by hand takes a while.
-    yield* Effect.all([order[0]!, Effect.sleep(ARRIVAL_MILLIS), order[1]!])
-  })
+/** How often the operator retries an execution before interrupting it. */
+const MAX_RETRIES = 2
 
-  const handle = Effect.fnUntraced(function*(problem: Problem) {
-    const { _tag, error, remedy, subject } = problem
-    if (_tag !== "stoppedExecution" || subject._tag !== "Execution") return
-    const [workflow, execution] = [subject.workflow, subject.idempotencyKey!]
-    if (remedy.includes("`workflows retry`")) {
-      const isRetried = !retried.has(execution) && Result.isSuccess(yield* retry(workflow, execution, {}))
-      retried.add(execution)
-      if (!isRetried) yield* Tenant.transact(Admin.workflows.interrupt(workflow, execution))
-    } else if (remedy.includes("by hand") && !(operator.isPatient && error?.includes("is tried again"))) {
-      yield* settleByHand(workflow, execution, problem)
-    }
-  })
+export interface Desk {
+  readonly saga: Saga
+  readonly provider: Provider
+  readonly journal: Journal
+  readonly givenUp: Set<string>
+  readonly violations: Array<string>
+  readonly crashedAt: () => number
+}
 
-  /** Asks the provider, and returns the options that a refusal asks for. */
-  const decide = Effect.fnUntraced(function*(execution: string, refusal: string) {
-    const dryRun = (options: Options) =>
-      Effect.orDie(Tenant.transact(Admin.workflows.retry(Order._tag, execution, { ...options, dryRun: true })))
-    const { from: failed, keys, kept } = yield* dryRun({})
-    const isNamed = (name: string) =>
-      kept.includes(name) ||
-      refusal.includes("every request that was undone") && refusal.includes("a compensable step that failed")
-    const undone = keys.map(({ name }) => name).filter((name) =>
-      requests.has(name) && !isInEffect(execution, name) && isNamed(name)
-    )
-    // The earliest step is the one from which a retry repeats the most.
-    const steps = [...undone, ...failed === undefined ? [] : [failed]]
-    const plans = yield* Effect.forEach(steps, (from) => Effect.option(Effect.sandbox(dryRun({ from }))))
-    const [earliest] = plans.flatMap((plan) => plan._tag === "Some" ? [plan.value] : [])
-      .sort((a, b) => b.repeated.length - a.repeated.length)
-    return { from: earliest?.from, undone }
-  })
-
-  const retryFailed = Effect.fnUntraced(function*(execution: string, retriesAll: boolean) {
-    const first = yield* retry(Order._tag, execution, {})
-    if (Result.isSuccess(first) || first.failure._tag !== "OperationRefused" || first.failure.reason === "status") {
-      return
-    }
-    const options = yield* decide(execution, first.failure.message)
-    if (retriesAll) yield* Effect.ignore(Admin.workflows.retryAll(Order._tag, options))
-    else yield* retry(Order._tag, execution, options)
-  })
-
+const commandsFor = (execution: string) => {
+  const workflow = workflowOf(execution)._tag
   return {
-    handleProblems: Effect.flatMap(Admin.tenants.problems(), ({ items }) => Effect.forEach(items, handle)),
-    /** With `retryAll`, the options that fit the first order are tried on all. Those that it skips are retried one by one. */
-    retryOrders: Effect.fnUntraced(function*(failed: ReadonlyArray<string>) {
-      if (operator.retriesAll && failed.length > 0) yield* retryFailed(failed[0]!, true)
-      for (const execution of failed) yield* retryFailed(execution, false)
-    })
+    retry: (options: RetryOptions) => Effect.result(Tenant.transact(Admin.workflows.retry(workflow, execution, options))),
+    resume: Tenant.transact(Admin.workflows.resume(workflow, execution)),
+    interrupt: Tenant.transact(Admin.workflows.interrupt(workflow, execution)),
+    giveUp: Tenant.transact(Admin.workflows.interrupt(workflow, execution, { unsafe: true }))
   }
 }
+
+/** Retries an execution that `SuspendOnFailure` has stopped, or else interrupts it. */
+const repair = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, execution: string) {
+  const { interrupt, retry } = commandsFor(execution)
+  const retries = journal.filter((entry) => entry.execution === execution && has([entry], "retry", "force"))
+  if (retries.length === MAX_RETRIES) return yield* interrupt
+  const unforced = yield* retry({})
+  if (Result.isSuccess(unforced)) return journal.push({ kind: "retry", execution })
+  const plan = yield* retry({ dryRun: true })
+  const hasArrived = nodesOf(saga.root).some(({ name }) => {
+    const history = historyOf(journal, execution, name)
+    return (isUnanswered(history) || !has(history, "value")) && provider.countApplied(execution, name) > 0
+  })
+  const isSafe = /ask the provider/i.test(unforced.failure.message) && !hasArrived && Result.isSuccess(plan) &&
+    !plan.success.repeated.some(({ isTransaction }) => isTransaction)
+  if (isSafe && Result.isSuccess(yield* retry({ force: true }))) return journal.push({ kind: "force", execution })
+  yield* interrupt
+})
+
+const namesIn = (text: string): Array<string> =>
+  Array.from(text.matchAll(new RegExp(`(?:compensation of|that calls) "(?:undo )?(s\\d+|${FINALIZER})"`, "g")), (match) => match[1]!)
+
+const settleByHand = Effect.fnUntraced(function*(desk: Desk, execution: string, { error, remedy }: Problem) {
+  const { givenUp, provider, saga } = desk
+  const names = namesIn(error!)
+  const isRequest = (name: string) => nodesOf(saga.root).some((node) => node.kind === "request" && node.name === name)
+  const settle = Effect.sync(() => {
+    for (const name of names) {
+      const isOwed = !isRequest(name) || provider.countApplied(execution, name) > 0
+      if (isOwed && provider.countUndone(execution, name) === 0) provider.undos.push({ execution, name })
+    }
+  })
+  for (const name of names) givenUp.add(`${execution} ${name}`)
+  const { giveUp } = commandsFor(execution)
+  const order = remedy.includes("first give it up") ? [giveUp, settle] : [settle, giveUp]
+  yield* Effect.all([order[0]!, Effect.sleep(MANUAL_WORK_MILLIS), order[1]!])
+})
+
+/** Returns the violations if the compensation of `name` has no reason to wait for an operator. */
+const findNeedless = ({ crashedAt, journal, saga }: Desk, execution: string, name: string, now: number) => {
+  const history = historyOf(journal, execution, name)
+  if (callsOf(history, "undo").some(({ answer }) => answer === "declined")) return []
+  const first = since(history, "resume").filter(isCall).find(({ kind }) => kind !== "send")
+  // A crash can come between the engine's note of an attempt and the call.
+  const waitedMillis = now - Math.min(first?.at ?? Infinity, crashedAt())
+  const outageMillis = (saga.crash?.downMillis ?? 0) + (saga.fault?.millis ?? 0)
+  return listViolated(`the compensation of ${name} of ${execution} needs an operator`, {
+    "after less than eleven hours": Math.min(waitedMillis, outageMillis) < TOLERATED_MILLIS,
+    "although it is a transaction": nodesOf(saga.root).some((node) => node.kind === "take" && node.name === name)
+  })
+}
+
+const handleCompensation = Effect.fnUntraced(function*(desk: Desk, execution: string, problem: Problem) {
+  const { journal, provider, saga: { operator }, violations } = desk
+  const { giveUp, resume } = commandsFor(execution)
+  const parts = problem.error!.split(". Also, ")
+  const stuck = parts.filter((part) => !part.includes("is tried again")).flatMap(namesIn)
+  const now = yield* Clock.currentTimeMillis
+  violations.push(...stuck.flatMap((name) => findNeedless(desk, execution, name, now)))
+  const expired = parts.filter((part) => /ask the provider.*`(workflows )?resume`/is.test(part)).flatMap(namesIn)
+  if (expired.length > 0 && expired.length === namesIn(problem.error!).length) {
+    if (expired.every((name) => provider.countUndone(execution, name) > 0)) {
+      for (const name of expired) desk.givenUp.add(`${execution} ${name}`)
+      return yield* giveUp
+    }
+    if (expired.every((name) => provider.countUndone(execution, name) === 0)) {
+      journal.push({ kind: "resume", execution })
+      return yield* resume
+    }
+  }
+  if (stuck.length > 0 || operator === "givesUp") yield* settleByHand(desk, execution, problem)
+  else if (operator === "resumes") yield* resume
+})
+
+export const handleProblem = Effect.fnUntraced(function*(desk: Desk, problem: Problem) {
+  const { _tag, description, error, remedy, subject } = problem
+  if (_tag !== "stoppedExecution" || subject._tag !== "Execution") return
+  const execution = subject.idempotencyKey!
+  // The provider cannot say yet whether such a call arrives.
+  if ([...desk.provider.underWay].some((call) => call.execution === execution)) return
+  if (description.includes("a compensation or a finalizer")) yield* handleCompensation(desk, execution, problem)
+  else if (error?.includes("is called again")) {
+    const { fault } = desk.saga
+    if (fault?.labels !== REUSED_NAME) desk.violations.push(`${execution} is stopped for no reason: ${error}`)
+    else if (fault.millis === Infinity) yield* commandsFor(execution).interrupt
+  } else if (remedy.includes("`workflows retry`")) yield* repair(desk, execution)
+})

@@ -1,13 +1,25 @@
 /** Generates sagas as data: a workflow, its orders, the provider's answers to each, and the faults around them. */
 import { SeededRandom } from "../../../../src/internal/backend/memory/simulation/random.ts"
+import { HOUR, MINUTE } from "./journal.ts"
 import type { Answer } from "./provider.ts"
 
-/** A `compensable` activity. `undoName` names both the activity and the key of its compensation. */
+/** A call of `compensable`. An option that is `undefined` has its default. */
 export interface Request {
   readonly kind: "request"
   readonly name: string
-  readonly undoName: string
-  readonly retries: number
+  readonly retry: { readonly times: number; readonly millis: number } | undefined
+  readonly timeoutMillis: number | undefined
+  readonly settleMillis: number | undefined
+}
+
+/**
+ * An `activityTx` with `withCompensation`. The compensation of a `take` is an `activityTx` too, and that of a `debit` calls
+ * the provider in `Activity.retry`. A faulty version calls the activity `reusedName`, like the one before it.
+ */
+export interface Take {
+  readonly kind: "take" | "debit"
+  readonly name: string
+  readonly reusedName?: string
 }
 
 /** `ship` is an activity that has no compensation. */
@@ -31,40 +43,56 @@ export interface Group {
   readonly parts: ReadonlyArray<Node>
 }
 
-export type Node = Request | Plain | Choice | Group
+export type Node = Request | Take | Plain | Choice | Group
 
 export interface Order {
   readonly name: string
-  /** By the name of a request, a compensation or a `ship`, the answers to its first tries. Later ones are `ok`. */
+  /** By the label of a call, such as "send s1" or "undo s1", the answers to its first tries. Later ones are `ok`. */
   readonly answers: Readonly<Record<string, ReadonlyArray<Answer>>>
   readonly delayMillis: number
 }
 
-/** The activity of the workflow's finalizer, and a name for its result, which a fault makes impossible to store. */
 export const FINALIZER = "notify"
-export const RESULT = "result"
+
+/** The labels of two mistakes in the code: a result that cannot be stored, and a name that is used twice. */
+export const [BAD_RESULT, REUSED_NAME] = ["result", "name"]
+
+/** The moment after the workers' commit or call of the provider with this number. */
+export interface Moment {
+  readonly after: "commit" | "call"
+  readonly number: number
+}
+
+/** For a while, each call whose label matches gets `answer`: in a version that is deployed and rolled back, or else in every process. */
+export interface Fault {
+  readonly labels: string
+  readonly answer: "broken" | "garbled" | "unavailable"
+  readonly isDeploy: boolean
+  readonly fromMillis: number
+  readonly millis: number
+}
 
 export interface Saga {
   readonly root: Node
+  readonly hasFinalizer: boolean
   readonly suspendsOnFailure: boolean
   readonly evicts: boolean
   readonly orders: ReadonlyArray<Order>
-  /** The cancellation of the first order, after a commit of the workers. At commit 0, it precedes the first run. */
-  readonly cancel?: { readonly commit: number; readonly isUnsafe: boolean } | undefined
-  readonly crash?: { readonly commit: number; readonly kind: "before" | "after" | "shutdown" } | undefined
-  /** The activity `name` throws for a while: in a version that is deployed and rolled back, or else in every process. */
-  readonly fault?:
-    | { readonly name: string; readonly isDeploy: boolean; readonly fromMillis: number; readonly millis: number }
-    | undefined
-  /** Whether the operator waits for a compensation that is tried again, and whether they use `retryAll`. */
-  readonly operator: { readonly isPatient: boolean; readonly retriesAll: boolean }
+  /** The cancellation of the first order. With the number 0, it precedes the first run. */
+  readonly cancel?: Moment & { readonly isUnsafe: boolean } | undefined
+  /** `before` loses the commit of its moment. No process runs for `downMillis` afterwards. */
+  readonly crash?: Moment & { readonly kind: "before" | "after" | "shutdown"; readonly downMillis: number } | undefined
+  readonly fault?: Fault | undefined
+  /** What the operator does about a compensation that is tried again. `resumes` does not ask the provider first. */
+  readonly operator: "waits" | "resumes" | "givesUp"
 }
 
 export const nodesOf = (node: Node): Array<Node> => [node, ...("parts" in node ? node.parts.flatMap(nodesOf) : [])]
 
 export const format = (node: Node): string => {
   if ("parts" in node) return `${node.kind} ${node.name}(${node.parts.map(format).join(", ")})`
-  return node.kind === "request" ? `${node.name} ×${node.retries + 1} / ${node.undoName}` : `${node.kind} ${node.name}`
+  const { kind, name, ...options } = node
+  return `${kind} ${name} ${JSON.stringify(options)}`
 }
 
 type Pick = <const A>(...values: ReadonlyArray<A>) => A
@@ -72,24 +100,28 @@ type Pick = <const A>(...values: ReadonlyArray<A>) => A
 const generateRoot = (random: SeededRandom, pick: Pick): Node => {
   let names = 0
   const name = () => `s${++names}`
-  const request = (own = name(), undoName = `undo ${own}`): Request => ({
+  const request = (): Request => ({
     kind: "request",
-    name: own,
-    undoName,
-    retries: pick(0, 0, 1, 2)
+    name: name(),
+    retry: pick(undefined, { times: 4, millis: 5 * HOUR }, ...[0, 1, 1, 2].map((times) => ({ times, millis: 1_500 }))),
+    // The default is rare, because a process renews its lease throughout a call.
+    timeoutMillis: random.chance(0.1) ? undefined : 2_000,
+    settleMillis: pick(undefined, undefined, undefined, 5 * MINUTE)
   })
+  const take = (): Take => ({ kind: pick("take", "debit"), name: name() })
   const plain = (kind: Plain["kind"]): Plain => ({ kind, name: name(), millis: pick(100, 700, 3_000) })
   const leaf = (): Node => {
-    const kind = pick("request", "request", "request", "choice", "choice", "loop", "ship", "sleep")
+    const kind = pick("request", "request", "request", "choice", "choice", "loop", "take", "takes", "ship", "sleep")
     if (kind === "request") return request()
+    if (kind === "take") return take()
     if (kind === "ship" || kind === "sleep") return plain(kind)
     if (kind === "choice") {
       const style = pick("afterRefusal", "afterRefusal", "afterError", "afterTimeout", "race", "namedRace")
       return { kind: style, name: name(), parts: [request(), request()] }
     }
-    // Some loops make the mistake of giving every round's compensation the same name.
-    const undoName = random.chance(0.25) ? `undo ${name()}` : undefined
-    return { kind: "sequence", name: name(), parts: [1, 2, 3].map(() => request(name(), undoName)) }
+    if (kind === "loop") return { kind: "sequence", name: name(), parts: [request(), request(), request()] }
+    const first = take()
+    return { kind: "sequence", name: name(), parts: [first, { ...take(), reusedName: first.name }] }
   }
   const node = (size: number, mayBeChild: boolean): Node => {
     if (size === 1) return leaf()
@@ -102,50 +134,91 @@ const generateRoot = (random: SeededRandom, pick: Pick): Node => {
   return { kind: "sequence", name: name(), parts: [node(random.between(1, 4), true), plain("ship")] }
 }
 
-const generateAnswers = (root: Node, random: SeededRandom, pick: Pick): Order["answers"] =>
-  Object.fromEntries(
-    nodesOf(root).flatMap((node): Array<[string, ReadonlyArray<Answer>]> => {
-      if (node.kind === "ship") return [[node.name, pick([], ["declined"], ["declined", "declined"])]]
-      if (node.kind !== "request") return []
-      const own: Array<Answer> = random.chance(0.35)
-        ? pick(["declined"], ["lost"], ["lost", "lost", "lost"], ["slow"], ["late"], ["unavailable", "declined"])
-        : []
-      const undo: Array<Answer> = random.chance(0.15)
-        ? pick(["declined"], ["lost"], ["lost", "lost"], ["unavailable"], ["unavailable", "unavailable"])
-        : []
-      return [[node.name, own], [node.undoName, undo]]
-    }).filter(([, answers]) => answers.length > 0)
-  )
+type Script = ReadonlyArray<Answer>
+
+const SENDS: ReadonlyArray<Script> = [
+  ["declined"],
+  ["declined"],
+  ["lost"],
+  ["lost", "lost", "lost"],
+  ["slow"],
+  ["late"],
+  ["stray", "unavailable", "unavailable"],
+  ["garbled", "broken", "unavailable"],
+  ["unavailable", "declined"],
+  ["lost", "declined", "declined"],
+  // Only a crash leads to the second answer.
+  ["ok", "declined", "declined"],
+  ["slow", "declined", "declined"]
+]
+const FINDS: ReadonlyArray<Script> = [["lost"], ["unavailable"], ["broken", "unavailable"]]
+const UNDOS: ReadonlyArray<Script> = [...FINDS, ["declined"], ["declined"], ["garbled"], ["lost", "lost"], ["slow"]]
+
+const generateAnswers = (root: Node, random: SeededRandom, pick: Pick): Order["answers"] => {
+  const maybe = (probability: number, label: string, scripts: ReadonlyArray<Script>) =>
+    random.chance(probability) ? [[label, pick(...scripts)] as const] : []
+  const answersOf = ({ kind, name }: Node) => {
+    if (kind === "ship") return maybe(0.65, `ship ${name}`, [["declined"], ["declined", "declined"]])
+    if (kind === "debit") return maybe(0.3, `undo ${name}`, UNDOS)
+    if (kind !== "request") return []
+    return [...maybe(0.5, `send ${name}`, SENDS), ...maybe(0.2, `find ${name}`, FINDS), ...maybe(0.2, `undo ${name}`, UNDOS)]
+  }
+  return Object.fromEntries([...nodesOf(root).flatMap(answersOf), ...maybe(0.25, `undo ${FINALIZER}`, UNDOS)])
+}
+
+const generateFault = (root: Node, operator: Saga["operator"], random: SeededRandom, pick: Pick): Fault => {
+  const millis = pick(6_000, 20_000, 5 * MINUTE, 10.5 * HOUR, 10.5 * HOUR, 30 * HOUR)
+  if (nodesOf(root).some((node) => "reusedName" in node) && random.chance(0.5)) {
+    // An operator who gives up interrupts the executions, and then no deploy is needed.
+    const untilFix = operator === "givesUp" ? Infinity : millis
+    return { labels: REUSED_NAME, answer: "broken", isDeploy: true, fromMillis: 0, millis: untilFix }
+  }
+  const { name } = pick({ name: FINALIZER }, ...nodesOf(root).filter(({ kind }) => /request|take|debit/.test(kind)))
+  const labels = pick("(send|find|undo) .*", "send .*", "find .*", "undo .*", "undo .*", `.* ${name}`, BAD_RESULT)
+  return {
+    labels,
+    answer: pick("broken", "garbled", "garbled", "unavailable"),
+    // One version of a function always returns the same result.
+    isDeploy: random.chance(0.4) || labels === BAD_RESULT,
+    fromMillis: pick(0, 0, 300, 2_000),
+    millis
+  }
+}
+
+/** The gate runs the seeds from 1 to this one. */
+export const GATE_SEEDS = 60
 
 export const generate = (seed: number): Saga => {
   const random = new SeededRandom(seed, 2)
   const pick: Pick = (...values) => values[random.between(0, values.length - 1)]!
   const maybe = <A>(probability: number, value: A) => random.chance(probability) ? value : undefined
   const root = generateRoot(random, pick)
-  const commit = () => random.between(1, 10 * nodesOf(root).length)
-  const cancel = maybe(0.5, { commit: random.chance(0.2) ? 0 : commit(), isUnsafe: random.chance(0.25) })
-  const requests = nodesOf(root).filter((node) => node.kind === "request")
-  const undoNames = requests.map(({ undoName }) => undoName)
-  const activities = [...requests.map(({ name }) => name), ...undoNames, ...undoNames, FINALIZER, RESULT]
-  const broken = pick(...activities)
+  const size = nodesOf(root).length
+  const moment = (): Moment =>
+    random.chance(0.5)
+      ? { after: "commit", number: random.between(1, 10 * size) }
+      : { after: "call", number: random.between(1, size) }
+  const crashMoment = moment()
+  const cancelMoment = pick<Moment>({ after: "commit", number: 0 }, crashMoment, moment(), moment(), moment())
+  const cancel = maybe(0.5, { ...cancelMoment, isUnsafe: random.chance(0.25) })
+  const operator = pick("waits", "waits", "resumes", "givesUp")
   return {
     root,
-    suspendsOnFailure: random.chance(0.15),
+    hasFinalizer: random.chance(0.5),
+    suspendsOnFailure: random.chance(0.3),
     evicts: random.chance(0.5),
     orders: ["a", "b", "c"].slice(0, random.between(2, 3)).map((name) => ({
       name,
       answers: generateAnswers(root, random, pick),
-      delayMillis: name === "a" && cancel?.commit === 0 ? 14 * 86_400_000 : pick(0, 0, 1_500)
+      delayMillis: name === "a" && cancel?.number === 0 ? 14 * 24 * HOUR : pick(0, 0, 1_500)
     })),
     cancel,
-    crash: maybe(0.5, { commit: commit(), kind: pick("before", "after", "shutdown") }),
-    fault: maybe(0.5, {
-      name: broken,
-      // One version of a function always returns the same result.
-      isDeploy: random.chance(0.5) || broken === RESULT,
-      fromMillis: pick(0, 0, 300, 2_000),
-      millis: pick(6_000, 20_000)
+    crash: maybe(0.55, {
+      ...crashMoment,
+      kind: pick("before", "after", "shutdown"),
+      downMillis: pick(0, 0, 10 * HOUR, 48 * HOUR, 48 * HOUR)
     }),
-    operator: { isPatient: random.chance(0.6), retriesAll: random.chance(0.5) }
+    fault: maybe(0.55, generateFault(root, operator, random, pick)),
+    operator
   }
 }

@@ -1,100 +1,97 @@
-/** A provider of stock and payments. It applies a request after a delay, even if its sender is gone, and each key once. */
-import { Effect } from "effect"
+/**
+ * A provider of payments, with the weaknesses of real ones. It applies a request after a delay, even if its sender is
+ * gone. It forgets a key after a day, and may refuse the repetition of a request that it has applied. Its lookup lags by
+ * a minute, and still shows a request that was undone.
+ */
+import { Clock, Effect, Exit, Option, Schema } from "effect"
+import { Jobs } from "effect-dgen"
+import { type Call, HOUR, type Journal, MINUTE } from "./journal.ts"
 
-/** The time after which an activity gives a request up. */
-export const TIMEOUT_MILLIS = 2_000
+export class Declined extends Schema.TaggedError<Declined>()("Declined", {}) {}
 
 /**
- * A `lost` request takes effect without an answer, and an `unavailable` one has no effect. A `slow` one outlasts a
- * takeover by another process, and a `late` one also its own timeout.
+ * These have no effect: `declined`, `unavailable`, which fails, and `broken`, which throws. All others take effect. A
+ * `lost` call gets no answer, and a `garbled` one throws. A `slow` one outlasts a takeover by another process, a `late`
+ * one the shorter of the timeouts, and a `stray` one also the wait of its compensation.
  */
-export type Answer = "ok" | "declined" | "lost" | "unavailable" | "slow" | "late"
+export type Answer = "ok" | "declined" | "unavailable" | "broken" | "lost" | "garbled" | "slow" | "late" | "stray"
 
-export type Failure = "declined" | "no answer"
-
-const DELAYS: Partial<Record<Answer, number>> = { slow: 0.8 * TIMEOUT_MILLIS, late: 2 * TIMEOUT_MILLIS }
+const DELAYS: Partial<Record<Answer, number>> = { slow: 1_600, late: 4_000, stray: 20 * MINUTE }
 const USUAL_DELAY_MILLIS = 50
+const KEY_LIFETIME_MILLIS = 24 * HOUR
+const LOOKUP_LAG_MILLIS = MINUTE
 
-/** Time after which every request that was sent has arrived. */
-export const ARRIVAL_MILLIS = 2 * TIMEOUT_MILLIS + USUAL_DELAY_MILLIS
+export const MESSAGES = { unavailable: "status 503", broken: "the client is broken", garbled: "unexpected token" }
 
 /** A request that has taken effect. Its index in the ledger is its receipt. */
 export interface Line {
   readonly execution: string
   readonly name: string
   readonly key: string
-  undone: number
   readonly answer: Answer
-  /** Whether it has arrived after a compensation had looked for it. */
-  readonly wasMissed: boolean
-  /** Whether an operator's retry has discarded its step, and the execution has not mentioned its key since. */
-  isDiscarded: boolean
+  readonly at: number
 }
 
-/** `nextAnswer` receives the names of an execution and of its request. */
-export const makeProvider = (nextAnswer: (execution: string, name: string) => Answer) =>
+type Request = Pick<Call, "execution" | "name" | "key" | "answer">
+
+export const makeProvider = (journal: Journal) =>
   Effect.map(Effect.scope, (scope) => {
     const ledger: Array<Line> = []
-    /** The executions that have sent any request, and those that have asked to undo one that was never applied. */
-    const [senders, strayUndos] = [new Set<string>(), new Set<string>()]
-    const [results, searched] = [new Map<string, number | "declined">(), new Set<string>()]
+    /** The compensations and finalizers that have taken effect, also by the hand of an operator. */
+    const undos: Array<{ readonly execution: string; readonly name: string; readonly receipt?: number }> = []
+    const keys = new Map<string, { readonly at: number; readonly result: number }>()
+    const underWay = new Set<Call>()
 
-    const latestKeys = new Map<string, string>()
-
-    const mention = (key: string) => {
-      for (const line of ledger) if (line.key === key) line.isDiscarded = false
-    }
-
-    const send = Effect.fnUntraced(
-      function*(answer: Answer, key: string, apply: () => number): Effect.fn.Return<number, Failure> {
-        if (answer === "unavailable") return yield* Effect.fail("no answer" as const)
-        const delay = DELAYS[answer] ?? USUAL_DELAY_MILLIS
-        const arrive = () => results.set(key, results.get(key) ?? (answer === "declined" ? answer : apply()))
-        yield* Effect.forkIn(Effect.delay(Effect.sync(arrive), delay), scope)
-        yield* answer === "lost" ? Effect.never : Effect.sleep(delay + USUAL_DELAY_MILLIS)
-        const result = results.get(key)!
-        return result === "declined" ? yield* Effect.fail(result) : result
+    /** `apply` receives the time of the arrival, because the clock can jump over it. */
+    const receive = Effect.fnUntraced(function*(call: Call, apply: (at: number) => number) {
+      const { answer, key } = call
+      if (answer === "broken") throw new TypeError(MESSAGES.broken)
+      if (answer === "unavailable") return yield* Effect.fail(new Error(MESSAGES.unavailable))
+      const delay = DELAYS[answer] ?? USUAL_DELAY_MILLIS
+      if (answer === "declined") return yield* Effect.delay(Effect.fail(new Declined()), delay)
+      const arrive = () => {
+        const at = call.at + delay
+        underWay.delete(call)
+        if (call.kind === "find" || at - (keys.get(key)?.at ?? -Infinity) < KEY_LIFETIME_MILLIS) return
+        keys.set(key, { at, result: apply(at) })
       }
-    )
+      underWay.add(call)
+      yield* Effect.forkIn(Effect.delay(Effect.sync(arrive), delay), scope)
+      yield* answer === "lost" ? Effect.never : Effect.sleep(delay + USUAL_DELAY_MILLIS)
+      if (answer === "garbled") throw new SyntaxError(MESSAGES.garbled)
+      return keys.get(key)?.result ?? -1
+    })
 
-    const request = (execution: string, name: string, key: string) => {
-      const answer = nextAnswer(execution, name)
-      senders.add(execution)
-      latestKeys.set(`${execution} ${name}`, key)
-      mention(key)
-      return send(answer, key, () => {
-        return ledger.push({
-          execution,
-          name,
-          key,
-          answer,
-          undone: 0,
-          wasMissed: searched.has(key),
-          isDiscarded: false
-        }) - 1
-      })
-    }
-
-    /** Returns the receipt of a request, even if the request has been undone. */
-    const find = (key: string): number | undefined => {
-      searched.add(key)
-      mention(key)
-      const result = results.get(key)
-      return result === "declined" ? undefined : result
-    }
-
-    const undo = (execution: string, name: string, receipt: number, key: string) =>
-      send(nextAnswer(execution, name), key, () => {
-        if (ledger[receipt]?.execution === execution) ledger[receipt].undone++
-        else strayUndos.add(execution)
-        return receipt
+    const serve = <A, E>(kind: Call["kind"], request: Request, answer: (call: Call) => Effect.Effect<A, E>) =>
+      Effect.flatMap(Clock.currentTimeMillis, (at) => {
+        const call: Call = { ...request, kind, at }
+        journal.push(call)
+        return Effect.onExit(answer(call), (exit) =>
+          Effect.map(Clock.currentTimeMillis, (now) => {
+            call.millis = now - at
+            call.end = Exit.isSuccess(exit) ? "answered" : Exit.hasInterrupts(exit) ? "abandoned" : "failed"
+          }))
       })
 
-    /** Only the latest key of a name counts, because a retry can have changed it. */
-    const isInEffect = (execution: string, name: string): boolean =>
-      ledger.some(({ key, undone }) => key === latestKeys.get(`${execution} ${name}`) && undone === 0)
+    const send = (request: Request) =>
+      serve("send", request, (call) => receive(call, (at) => ledger.push({ ...request, at }) - 1))
 
-    return { ledger, isInEffect, senders, strayUndos, request, find, undo }
+    const find = (request: Request) =>
+      serve("find", request, (call) =>
+        Effect.map(receive(call, () => -1), () => {
+          const receipt = ledger.findIndex(({ at, key }) => key === call.key && at + LOOKUP_LAG_MILLIS <= call.at)
+          call.hasFound = receipt >= 0
+          return call.hasFound ? Option.some(receipt) : Option.none()
+        }))
+
+    const undo = (request: Request, receipt?: number) =>
+      serve("undo", request, (call) => receive(call, () => undos.push({ ...request, ...receipt !== undefined && { receipt } })))
+        .pipe(Effect.mapError((cause) => cause instanceof Declined ? new Jobs.PermanentFailure({ cause }) : cause))
+
+    const count = (lines: ReadonlyArray<Pick<Line, "execution" | "name">>) => (execution: string, name: string) =>
+      lines.filter((line) => line.execution === execution && line.name === name).length
+
+    return { ledger, undos, underWay, send, find, undo, countApplied: count(ledger), countUndone: count(undos) }
   })
 
 export type Provider = Effect.Success<ReturnType<typeof makeProvider>>

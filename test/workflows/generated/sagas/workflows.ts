@@ -1,12 +1,13 @@
-/** Turns a generated saga into workflows, with the recipes of the guides. Each succeeds with the receipts that it relies on. */
-import { Effect, Fiber, Layer, Option, Schedule, Schema } from "effect"
-import { DgenWorkflow, Jobs } from "effect-dgen"
+/** Turns a generated saga into workflows. Each succeeds with the names of the nodes that it relies on. */
+import { Context, Effect, Fiber, Layer, Schedule, Schema } from "effect"
+import { DgenWorkflow, Jobs, Transaction } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
-import { type Choice, FINALIZER, type Group, type Node, nodesOf, type Request, RESULT, type Saga } from "./program.ts"
-import { type Answer, type Failure, type Provider, TIMEOUT_MILLIS } from "./provider.ts"
+import { type Call, type Journal, MINUTE, type Report } from "./journal.ts"
+import { BAD_RESULT, type Choice, FINALIZER, type Group, type Node, nodesOf, type Request, REUSED_NAME, type Saga, type Take } from "./program.ts"
+import { type Answer, Declined, MESSAGES, type Provider } from "./provider.ts"
 
 const error = Schema.Literals(["declined", "no answer"])
-const schemas = { success: Schema.Array(Schema.Int), error }
+const schemas = { success: Schema.Array(Schema.NonEmptyString), error }
 const named = { ...schemas, payload: { name: Schema.String }, idempotencyKey: ({ name }: { name: string }) => name }
 
 export const Order = Workflow.make("Order", named)
@@ -15,52 +16,93 @@ export const Child = Workflow.make("Child", named)
 /** A child's name is that of its order, a slash and that of its node. */
 export const workflowOf = (execution: string) => execution.includes("/") ? Child : Order
 
-/** What a process sees of the world. */
-export interface World {
+/** What a process sees of the world. Labels are those of `Order["answers"]`. */
+export class World extends Context.Service<World, {
   readonly provider: Provider
-  readonly nextAnswer: (execution: string, name: string) => Answer
-  readonly isBroken: (name: string) => boolean
+  readonly journal: Journal
+  readonly nextAnswer: (execution: string, label: string) => Answer
+  readonly isFaulty: (label: string) => boolean
   /** The fibers of a crashed process still run, but nothing that they do reaches the provider. */
   readonly isDead: () => boolean
-}
+  readonly onCall: Effect.Effect<void>
+}>()("World") {}
 
-type Services = WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance
-type Body = Effect.Effect<ReadonlyArray<number>, Failure, Services>
+type Services = WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance | World
+type Body = Effect.Effect<ReadonlyArray<string>, typeof error.Type, Services>
 
-const timeout = (duration: number) =>
-  Effect.timeoutOrElse({ duration, orElse: () => Effect.fail("no answer" as const) })
+/** Shorter than any timeout of a request. */
+const DEADLINE_MILLIS = 1_000
 
-/** Returns the body of the activity `name`. `work` receives the key of that name. */
-const attempt = <A>(world: World, name: string, work: (key: string) => Effect.Effect<A, Failure>) =>
-  Effect.flatMap(DgenWorkflow.idempotencyKey(name), (key) => {
-    if (world.isDead()) return Effect.never
-    if (world.isBroken(name)) throw new TypeError(`${name} is broken`)
-    return timeout(TIMEOUT_MILLIS)(work(key))
+export const PLAIN_TIMEOUT_MILLIS = 2_000
+
+const callProvider = <A, E>(
+  kind: Call["kind"],
+  request: Pick<Call, "execution" | "name" | "key">,
+  call: (provider: Provider, request: Pick<Call, "execution" | "name" | "key" | "answer">) => Effect.Effect<A, E>
+) =>
+  World.use(({ isDead, nextAnswer, onCall, provider }) => {
+    if (isDead()) return Effect.never
+    const answer = nextAnswer(request.execution, `${kind} ${request.name}`)
+    return Effect.andThen(onCall, call(provider, { ...request, answer }))
   })
 
-const undo = (world: World, execution: string, { name, undoName }: Request) => (recorded: Option.Option<number>) =>
-  Activity.make({
-    name: undoName,
-    error,
-    execute: Effect.gen(function*() {
-      const key = yield* DgenWorkflow.idempotencyKey(name)
-      if (world.isDead()) return yield* Effect.never
-      const receipt = Option.getOrUndefined(recorded) ?? world.provider.find(key)
-      if (receipt === undefined) return
-      yield* attempt(world, undoName, (undoKey) => world.provider.undo(execution, undoName, receipt, undoKey))
-    }).pipe(
-      Effect.catchIf((failure) => failure === "declined", (cause) => Effect.die(new Jobs.PermanentFailure({ cause })))
-    )
-  }).pipe(Activity.retry({ schedule: Schedule.spaced(1_500), times: 1 }), Effect.orDie)
+const report = (entry: Report) => World.useSync(({ isDead, journal }) => void (isDead() || journal.push(entry)))
 
-const interpretRequest = (world: World, execution: string, node: Request): Body => {
-  const { name, retries } = node
-  const execute = attempt(world, name, (key) => world.provider.request(execution, name, key))
-  return DgenWorkflow.compensable(Activity.make({ name, success: Schema.Int, error, execute }), {
-    retry: { schedule: Schedule.spaced(1_500), times: retries, while: (failure) => failure !== "declined" },
-    compensate: undo(world, execution, node)
-  }).pipe(Effect.map((receipt) => [receipt]))
-}
+const interpretRequest = (execution: string, { name, retry, settleMillis, timeoutMillis }: Request): Body =>
+  DgenWorkflow.compensable({
+    name,
+    success: Schema.Int,
+    refusal: Declined,
+    send: (key) => callProvider("send", { execution, name, key }, (provider, request) => provider.send(request)),
+    find: (key) => callProvider("find", { execution, name, key }, (provider, request) => provider.find(request)),
+    compensate: (receipt, key) =>
+      callProvider("undo", { execution, name, key }, (provider, request) => provider.undo(request, receipt)),
+    timeout: timeoutMillis,
+    retry: retry && Schedule.upTo(Schedule.spaced(retry.millis), { times: retry.times }),
+    settleTime: settleMillis
+  }).pipe(
+    Effect.matchEffect({
+      onSuccess: () => Effect.as(report({ kind: "value", execution, name }), [name]),
+      onFailure: ({ _tag, message }) =>
+        Effect.andThen(
+          report({ kind: _tag === "Declined" ? "refusal" : "noAnswer", execution, name, message }),
+          Effect.fail(_tag === "Declined" ? "declined" as const : "no answer" as const)
+        )
+    })
+  )
+
+/** An ordinary activity of a compensation or a finalizer. `Activity.retry` repeats its errors, and the engine its defects. */
+const plainUndo = (execution: string, name: string) =>
+  Activity.make({
+    name: `undo ${name}`,
+    error,
+    execute: DgenWorkflow.idempotencyKey(`undo ${name}`).pipe(
+      Effect.flatMap((key) => callProvider("undo", { execution, name, key }, (provider, request) => provider.undo(request))),
+      Effect.timeout(PLAIN_TIMEOUT_MILLIS),
+      Effect.catch((cause) => cause instanceof Jobs.PermanentFailure ? Effect.die(cause) : Effect.fail("no answer" as const)),
+      Effect.asVoid
+    )
+  }).pipe(Activity.retry({ schedule: Schedule.spaced(20 * MINUTE) }), Effect.orDie)
+
+/** The key of the counter that says how often the transaction `name` has committed. */
+export const counterOf = (execution: string, name: string) => `${execution} ${name}`
+
+export const readCounter = (key: string) => Effect.map(Transaction.get([key]), (bytes) => bytes?.[0] ?? 0)
+
+const increment = (key: string) => Effect.flatMap(readCounter(key), (count) => Transaction.set([key], Uint8Array.of(count + 1)))
+
+const interpretTake = (execution: string, { kind, name, reusedName = name }: Take): Body =>
+  World.use(({ isFaulty }) => {
+    const count = (name: string) => increment(counterOf(execution, name))
+    const take = DgenWorkflow.activityTx({ name: isFaulty(REUSED_NAME) ? reusedName : name, execute: count(name) })
+    const undoName = `undo ${name}`
+    const giveBack = DgenWorkflow.activityTx({
+      name: undoName,
+      execute: Effect.suspend(() => isFaulty(undoName) ? Effect.die(new TypeError(MESSAGES.broken)) : count(undoName))
+    })
+    const undo = (): Effect.Effect<void, never, Services> => kind === "take" ? giveBack : plainUndo(execution, name)
+    return Effect.as(Workflow.withCompensation(take, undo), [name])
+  })
 
 const interpretChoice = ({ kind, name }: Choice, first: Body, second: Body): Body => {
   switch (kind) {
@@ -69,7 +111,7 @@ const interpretChoice = ({ kind, name }: Choice, first: Body, second: Body): Bod
     case "afterError":
       return Effect.catch(first, () => second)
     case "afterTimeout":
-      return Effect.timeoutOrElse(first, { duration: TIMEOUT_MILLIS / 2, orElse: () => second })
+      return Effect.timeoutOrElse(first, { duration: DEADLINE_MILLIS, orElse: () => second })
     case "race":
       return Effect.race(first, second)
     case "namedRace":
@@ -78,27 +120,34 @@ const interpretChoice = ({ kind, name }: Choice, first: Body, second: Body): Bod
 }
 
 const together = (parts: ReadonlyArray<Body>, concurrency: number): Body =>
-  Effect.map(Effect.all(parts, { concurrency }), (receipts) => receipts.flat())
+  Effect.map(Effect.all(parts, { concurrency }), (names) => names.flat())
 
 const interpretGroup = ({ kind }: Group, parts: ReadonlyArray<Body>): Body => {
   if (kind === "all" || kind === "pool") return together(parts, 2)
-  if (kind === "deadline") return timeout(TIMEOUT_MILLIS / 2)(together(parts, 1))
+  if (kind === "deadline") {
+    return Effect.timeoutOrElse(together(parts, 1), { duration: DEADLINE_MILLIS, orElse: () => Effect.fail("no answer" as const) })
+  }
   if (kind !== "fork" && kind !== "forkDetach") return together(parts, 1)
   const forked = kind === "fork" ? Effect.forkChild(parts[0]!) : Effect.forkDetach(parts[0]!)
   return Effect.flatMap(forked, (fiber) => together([...parts.slice(1), Fiber.join(fiber)], 1))
 }
 
-const interpret = (world: World, execution: string, node: Node): Body => {
+const interpret = (execution: string, node: Node): Body => {
   const { name } = node
-  const parts = "parts" in node ? node.parts.map((part) => interpret(world, execution, part)) : []
+  const parts = "parts" in node ? node.parts.map((part) => interpret(execution, part)) : []
   switch (node.kind) {
     case "request":
-      return interpretRequest(world, execution, node)
+      return interpretRequest(execution, node)
+    case "take":
+    case "debit":
+      return interpretTake(execution, node)
     case "sleep":
       return Effect.as(Effect.sleep(node.millis), [])
     case "ship": {
-      const ship = () => world.nextAnswer(execution, name) === "ok" ? Effect.void : Effect.fail("declined" as const)
-      return Effect.as(Activity.make({ name, error, execute: Effect.delay(Effect.suspend(ship), node.millis) }), [])
+      const ship = World.use(({ nextAnswer }) =>
+        nextAnswer(execution, `ship ${name}`) === "declined" ? Effect.fail("declined" as const) : Effect.void
+      )
+      return Effect.as(Activity.make({ name, error, execute: Effect.delay(ship, node.millis) }), [])
     }
     case "afterRefusal":
     case "afterError":
@@ -113,15 +162,17 @@ const interpret = (world: World, execution: string, node: Node): Body => {
   }
 }
 
-export const workersOf = (world: World, { root, suspendsOnFailure }: Saga) => {
-  const notify = Activity.make({ name: FINALIZER, execute: Effect.orDie(attempt(world, FINALIZER, () => Effect.void)) })
+export const workersOf = ({ hasFinalizer, root, suspendsOnFailure }: Saga) => {
   const order = Effect.fnUntraced(function*({ name }: { readonly name: string }) {
-    yield* Workflow.addFinalizer(() => notify)
-    const receipts = yield* interpret(world, name, root)
-    return world.isBroken(RESULT) ? [19.99 * 100] : receipts
+    if (hasFinalizer) {
+      yield* Workflow.addFinalizer(() => plainUndo(name, FINALIZER))
+      yield* report({ kind: "finalizer", execution: name, name: FINALIZER })
+    }
+    const names = yield* interpret(name, root)
+    return (yield* World).isFaulty(BAD_RESULT) ? [""] : names
   })
   const child = ({ name }: { readonly name: string }) =>
-    interpret(world, name, {
+    interpret(name, {
       ...nodesOf(root).find((node) => name.endsWith(`/${node.name}`)) as Group,
       kind: "sequence"
     })

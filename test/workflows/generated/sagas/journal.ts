@@ -1,0 +1,67 @@
+/** What can be seen of a saga from outside the engine, in order: the calls of the provider, their results and the operator's actions. */
+import type { Answer } from "./provider.ts"
+
+export const MINUTE = 60_000
+export const HOUR = 60 * MINUTE
+
+/** A call of the provider. `name` is that of a node of the saga, or of its finalizer. */
+export interface Call {
+  readonly kind: "send" | "find" | "undo"
+  readonly execution: string
+  readonly name: string
+  readonly key: string
+  readonly answer: Answer
+  readonly at: number
+  millis?: number
+  end?: "answered" | "failed" | "abandoned"
+  hasFound?: boolean
+}
+
+/** What a workflow's function has received from `compensable`, or that it has added its finalizer. Replays repeat these. */
+export interface Report {
+  readonly kind: "value" | "refusal" | "noAnswer" | "finalizer"
+  readonly execution: string
+  readonly name: string
+  readonly message?: string
+}
+
+/** An operator chooses `force` and `resume` only after asking the provider. */
+export interface Action {
+  readonly kind: "retry" | "force" | "resume"
+  readonly execution: string
+  readonly name?: undefined
+}
+
+export type Entry = Call | Report | Action
+export type Journal = Array<Entry>
+type Entries = ReadonlyArray<Entry>
+
+export const isCall = (entry: Entry): entry is Call => "key" in entry
+
+export const callsOf = (entries: Entries, kind: Call["kind"]) =>
+  entries.filter(isCall).filter((call) => call.kind === kind)
+
+export const has = (entries: Entries, ...kinds: Array<Entry["kind"]>) => entries.some(({ kind }) => kinds.includes(kind))
+
+export const since = (entries: Entries, ...kinds: Array<Entry["kind"]>): Entries =>
+  entries.slice(entries.findLastIndex(({ kind }) => kinds.includes(kind)) + 1)
+
+/** Returns the entries of one node, with all actions on its execution. */
+export const historyOf = (journal: Entries, execution: string, name: string): Entries =>
+  journal.filter((entry) => entry.execution === execution && (entry.name ?? name) === name)
+
+export const isRefusedAtOnce = (sends: ReadonlyArray<Call>): boolean =>
+  sends.length === 1 && sends[0]!.answer === "declined" && sends[0]!.end === "failed"
+
+/** Returns the sends of a node that still count. A forced retry starts afresh, and so does any retry after a final refusal. */
+export const openSends = (history: Entries): ReadonlyArray<Call> =>
+  history.reduce<ReadonlyArray<Call>>((sends, entry) => {
+    if (entry.kind === "force" || (entry.kind === "retry" && isRefusedAtOnce(sends))) return []
+    return entry.kind === "send" ? [...sends, entry] : sends
+  }, [])
+
+/** Whether a request was sent, and the engine can know neither its result nor that it was refused. */
+export const isUnanswered = (history: Entries): boolean => {
+  const sends = openSends(history)
+  return sends.length > 0 && !isRefusedAtOnce(sends) && sends.every(({ end }) => end !== "answered")
+}

@@ -1,0 +1,20 @@
+/** Loads the library with one planted bug, and prints the first of the gate's seeds that catches it. Prints nothing if none does. */
+import { applyPatches } from "../../../support/patches.ts"
+import { PLANTED_BUGS } from "./plantedBugs.ts"
+
+const bug = PLANTED_BUGS[Number(process.argv[2])]!
+
+applyPatches([bug])
+
+// Static imports would be loaded before the hook exists.
+const { Effect } = await import("effect")
+const { GATE_SEEDS, generate } = await import("./program.ts")
+const { runSaga } = await import("./run.ts")
+
+for (let seed = 1; seed <= GATE_SEEDS; seed++) {
+  const { violations } = await Effect.runPromise(runSaga(generate(seed)))
+  const violation = violations.find((text) => bug.violation.test(text))
+  if (violation === undefined) continue
+  console.log(`seed ${seed}: ${violation}`)
+  break
+}

@@ -1,0 +1,61 @@
+/** Tries the retries that must be refused, and checks that a compensation which keeps failing is a problem. */
+import { Effect } from "effect"
+import { Admin, Tenant } from "effect-dgen"
+import type { End } from "./check.ts"
+import { listViolated } from "./checkCalls.ts"
+import { has, historyOf, isCall, isUnanswered, type Journal } from "./journal.ts"
+import { nodesOf, type Saga } from "./program.ts"
+import { Order, workflowOf } from "./workflows.ts"
+
+export type RetryOptions = Parameters<typeof Admin.workflows.retry>[2] & {}
+
+/** Runs a real retry, and rolls it back. A dry run would not be refused. */
+const tryRetry = (execution: string, options: RetryOptions) =>
+  Admin.workflows.retry(workflowOf(execution)._tag, execution, options).pipe(
+    Effect.flatMap((plan) => Effect.fail({ _tag: "Accepted", plan } as const)),
+    Tenant.transact,
+    Effect.flip
+  )
+
+const hasCompensated = (journal: Journal, execution: string): boolean =>
+  has(journal.filter((entry) => entry.execution === execution), "find", "undo")
+
+/** `execution` must be failed or stopped. */
+export const probeRetries = Effect.fnUntraced(function*(saga: Saga, journal: Journal, { execution, status }: End) {
+  const requests = nodesOf(saga.root).flatMap(({ kind, name }) => kind === "request" ? [name] : [])
+  const select = (isSelected: (history: ReturnType<typeof historyOf>) => boolean) =>
+    requests.filter((name) => isSelected(historyOf(journal, execution, name)))
+  const [succeeded, unanswered] = [select((history) => has(history, "value")), select(isUnanswered)]
+  const isOver = hasCompensated(journal, execution)
+  const violations: Array<string> = []
+  for (const from of [undefined, ...succeeded, ...unanswered]) {
+    for (const force of isOver ? [true] : [true, false]) {
+      const outcome = yield* tryRetry(execution, { from, force })
+      const discarded = outcome._tag === "Accepted" ? [from, ...outcome.plan.repeated.map(({ name }) => name)] : []
+      const isFinal = isOver && status === "failed" && outcome._tag === "OperationRefused" && outcome.reason !== "status"
+      violations.push(...listViolated(`a retry of ${execution} from ${from}`, {
+        "is accepted although compensations have begun": isOver && outcome._tag === "Accepted",
+        "discards a request that has succeeded": succeeded.some((name) => discarded.includes(name)),
+        "discards a request without an answer, and without force": !force && unanswered.some((name) => discarded.includes(name)),
+        "is refused without advice": isFinal && ![/is over/, /twice/, /SuspendOnFailure/].every((words) => words.test(outcome.message))
+      }))
+    }
+  }
+  return violations
+})
+
+export const probeRetryAll = Effect.fnUntraced(function*(journal: Journal, failed: ReadonlyArray<End>) {
+  const { refusals } = yield* Admin.workflows.retryAll(Order._tag, { force: true, dryRun: true })
+  return failed
+    .filter(({ execution, id }) => hasCompensated(journal, execution) && !refusals.some((refusal) => refusal.id === id))
+    .map(({ execution }) => `retryAll accepts ${execution}, although its compensations have begun`)
+})
+
+/** `execution` must be suspended, and no problem. `Activity.retry` hides the first failure of an ordinary activity. */
+export const findHiddenFailure = ({ root }: Saga, journal: Journal, givenUp: ReadonlySet<string>, { execution }: End) => {
+  const last = journal.filter(isCall).findLast((call) => call.execution === execution)
+  const isHidden = last !== undefined && last.kind !== "send" && last.end === "failed" &&
+    !givenUp.has(`${execution} ${last.name}`) &&
+    nodesOf(root).some(({ kind, name }) => kind === "request" && name === last.name)
+  return isHidden ? [`the ${last.kind} of ${last.name} of ${execution} has failed, but is no problem`] : []
+}
