@@ -99,7 +99,9 @@ const handleCompensation = Effect.fnUntraced(function*(desk: Desk, execution: st
   const stuck = parts.filter((part) => !part.includes("is tried again")).flatMap(namesIn)
   const now = yield* Clock.currentTimeMillis
   violations.push(...stuck.flatMap((name) => findNeedless(desk, execution, name, now)))
-  const expired = parts.filter((part) => /ask the provider.*`(workflows )?resume`/is.test(part)).flatMap(namesIn)
+  const expired = /ask the provider.*`workflows resume`/is.test(problem.remedy)
+    ? parts.filter((part) => part.includes("12 hours")).flatMap(namesIn)
+    : []
   if (expired.length > 0 && expired.length === namesIn(problem.error!).length) {
     if (expired.every((name) => provider.countUndone(execution, name) > 0)) {
       for (const name of expired) desk.givenUp.add(`${execution} ${name}`)
