@@ -1,0 +1,68 @@
+/** Bugs that the gate's generated sagas must catch. Each replaces the only occurrence of a text in a file of `src/internal`. */
+import type { Patch } from "../../../support/patches.ts"
+
+export interface PlantedBug extends Patch {
+  readonly name: string
+  /** The violation that the bug must cause. */
+  readonly violation: RegExp
+}
+
+export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
+  {
+    name: "the mark of a request is not committed before the request is sent",
+    file: "workflows/replay/eventLoop.ts",
+    text: "if (prepared.length + marked.length > 0)",
+    replacement: "if (prepared.length > marked.length)",
+    violation: /refusal that proves nothing|sent again after more than twelve hours|is in effect after the end/
+  },
+  {
+    name: "a compensation that has crashed is not tried again",
+    file: "workflows/activities/activities.ts",
+    text: "if (finalizer === undefined || !isCrash(activity, exit.cause)) return yield* exit",
+    replacement: "return yield* exit",
+    violation: /needs an operator after less than eleven hours/
+  },
+  {
+    name: "a retry accepts an execution that is stopped in its compensations",
+    file: "tools/admin/workflows/retry.ts",
+    text: "  if (!onlyContinues && isFinalizing(state, history)) return yield* refuse(\"status\", REFUSALS.finalizing)\n" +
+      "  if (!onlyContinues && Retry.isCompensated(history))",
+    replacement: "if (state.status === \"failed\" && Retry.isCompensated(history))",
+    violation: /is accepted although compensations have begun/
+  },
+  {
+    name: "the death of a finalizer is ignored, unless it undoes a compensable request",
+    file: "workflows/run/finalizers.ts",
+    text: "if (finalizer.cause === undefined || this.isGivenUp(finalizer)) return Effect.void",
+    replacement: "if (!finalizer.cause || !finalizer.undoes || this.isGivenUp(finalizer)) return Effect.void",
+    violation: /has not run|is in effect after the end/
+  },
+  {
+    name: "a request is sent again after its key may have expired",
+    file: "workflows/activities/requests.ts",
+    text: "if (isRepetition && mayKeyHaveExpired(",
+    replacement: "if (false && mayKeyHaveExpired(",
+    violation: /was sent again after more than twelve hours/
+  },
+  {
+    name: "a compensation is repeated after its key may have expired",
+    file: "workflows/activities/activities.ts",
+    text: "if (finalizer !== undefined && mayKeyHaveExpired(",
+    replacement: "if (false && mayKeyHaveExpired(",
+    violation: /was undone again after more than twelve hours/
+  },
+  {
+    name: "the refusal of a repetition is final",
+    file: "workflows/activities/requests.ts",
+    text: "if (!isRepetition) return",
+    replacement: "return",
+    violation: /refusal that proves nothing/
+  },
+  {
+    name: "a compensation does not wait for a late request",
+    file: "workflows/activities/compensable.ts",
+    text: "timer, settleTimeMillis,",
+    replacement: "timer, 0,",
+    violation: /without a wait for a late request/
+  }
+]
