@@ -51,10 +51,13 @@ export const probeRetryAll = Effect.fnUntraced(function*(journal: Journal, faile
     .map(({ execution }) => `retryAll accepts ${execution}, although its compensations have begun`)
 })
 
-/** `execution` must be suspended, and no problem. `Activity.retry` hides the first failure of an ordinary activity. */
+/**
+ * `execution` must be suspended, and no problem. Two failures need not be problems yet: one that `Activity.retry` handles,
+ * and a `PermanentFailure` while the remaining compensations run.
+ */
 export const findHiddenFailure = ({ root }: Saga, journal: Journal, givenUp: ReadonlySet<string>, { execution }: End) => {
   const last = journal.filter(isCall).findLast((call) => call.execution === execution)
-  const isHidden = last !== undefined && last.kind !== "send" && last.end === "failed" &&
+  const isHidden = last !== undefined && last.kind !== "send" && last.end === "failed" && last.answer !== "declined" &&
     !givenUp.has(`${execution} ${last.name}`) &&
     nodesOf(root).some(({ kind, name }) => kind === "request" && name === last.name)
   return isHidden ? [`the ${last.kind} of ${last.name} of ${execution} has failed, but is no problem`] : []

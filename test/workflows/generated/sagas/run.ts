@@ -52,7 +52,8 @@ const inspect = Effect.fnUntraced(function*(desk: Desk, ends: ReadonlyArray<End>
     probed.add(situation)
     violations.push(...yield* probeRetries(saga, journal, end))
   }
-  for (const problem of items) yield* handleProblem(desk, problem)
+  // A problem that waited for its turn could be out of date.
+  yield* Effect.forEach(items, (problem) => handleProblem(desk, problem), { concurrency: "unbounded" })
 })
 
 /** Lets the operator work until all executions have ended and all calls have arrived. */
