@@ -1,10 +1,11 @@
-/** Tests the log lines for branches whose failure nothing awaits. */
+/** Tests the log lines for branches whose failure nothing awaits, and branches that outlive a failed function. */
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, FiberSet, Schema, Stream } from "effect"
-import { DurableDeferred } from "effect/workflow"
+import { DgenWorkflow, Tenant } from "effect-dgen"
+import { DurableDeferred, Workflow } from "effect/workflow"
 import { captureLogs } from "../server/support.ts"
-import { awaitGate, concurrently, finish, inOrder, start, startFlow, untilWaiting } from "./observe.ts"
-import { type Body, step, UNCACHED, workflowSuite } from "./support.ts"
+import { awaitGate, concurrently, finish, Flow, inOrder, start, startFlow, untilWaiting } from "./observe.ts"
+import { type Body, increment, readCounter, step, UNCACHED, workflowSuite } from "./support.ts"
 
 type Use = (branch: Body) => Effect.Effect<unknown, unknown, Effect.Services<Body>>
 
@@ -66,6 +67,25 @@ workflowSuite("forked branches", (test) => {
           (end, n) => levelsOf(n, join(end))
         )
         assert.deepStrictEqual(levels, [[], []])
+      })
+    )
+  }
+
+  for (const [moment, before, during] of [["begins", 500, 0], ["is in progress", 0, 500]] as const) {
+    test(
+      `a failure leaves nothing taken by a detached fork whose activityTx ${moment} during the finalizers`,
+      Effect.gen(function*() {
+        const count = (name: string, millis: number) =>
+          DgenWorkflow.activityTx({ name, execute: Effect.delay(Effect.asVoid(increment(name)), millis) })
+        const take = Flow.withCompensation(count("taken", during), () => Effect.delay(count("returned", 0), 5_000))
+        yield* startFlow(Effect.gen(function*() {
+          yield* Workflow.addFinalizer(() => Effect.sleep(1_000))
+          yield* Effect.forkDetach(Effect.delay(take, before))
+          return yield* Effect.delay(fails, 100)
+        }))
+        assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "broken")
+        const [taken, returned] = yield* Tenant.transact(Effect.all([readCounter("taken"), readCounter("returned")]))
+        assert.strictEqual(taken, returned)
       })
     )
   }

@@ -33,7 +33,7 @@ import { findRetryError, findRolloutError, minimumDelayMillis } from "../../jobs
 import { type Blockage, findBlockage } from "../../server/core/handlers/backpressure.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Patches } from "../replay/patches.ts"
-import { noteCompensations } from "../run/compensations.ts"
+import { interruptOnFailure, noteCompensations } from "../run/compensations.ts"
 import { CurrentFinalizer, dieAsGivenUp, type Finalizer } from "../run/finalizers.ts"
 import { isSilent } from "../run/functionContext.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.ts"
@@ -289,7 +289,11 @@ export const executeActivity = Effect.fnUntraced(function*(
   // Only the attempts of a `compensable` request are marked first.
   const isTimed = finalizer === undefined ? run.loop.markedFirst.has(toEventKey(path)) : reliesOnKey(activity)
   const prepare = isTimed ? () => stageFirstAttempt(run, name, finalizer === undefined) : undefined
-  const stored = run.calls.perform(frame.call, path, scheduled, prepare)
+  const call = run.calls.perform(frame.call, path, scheduled, prepare)
+  const isInFunction = frame.call === undefined && finalizer === undefined
+  const stored = isInFunction && Context.get(activity.annotations, IsTransactional)
+    ? interruptOnFailure(run, call)
+    : call
   const exit = Effect.flatMap(stored, (json) => decodeStored(subject, activity, json))
   return new Workflow.Complete({
     exit: yield* run.retries.followAttempt(name, attempt, frame.call !== undefined, exit)

@@ -13,8 +13,24 @@ import type { KeyScope } from "../activities/idempotencyKeys.ts"
 import type { Run } from "./runState.ts"
 
 /** A forked caller can outlive the function, and must not send a request during the compensations or after them. */
-export const interruptCallers = ({ unanswered }: Run): Effect.Effect<void> =>
-  Effect.suspend(() => Fiber.interruptAll([...unanswered].flatMap(({ caller }) => caller ?? [])))
+export const interruptCallers = ({ transactionCallers, unanswered }: Run): Effect.Effect<void> =>
+  Effect.suspend(() =>
+    Fiber.interruptAll([...[...unanswered].flatMap(({ caller }) => caller ?? []), ...transactionCallers])
+  )
+
+/**
+ * Makes a failure of the function interrupt the caller of an `activityTx` or `activitySql`. A detached fork could otherwise
+ * commit it during the compensations. Effect would then run its compensation in that fork, which the execution does not await.
+ */
+export const interruptOnFailure = <A>(run: Run, transaction: Effect.Effect<A>): Effect.Effect<A> =>
+  Effect.withFiber((caller) => {
+    if (run.loop.hasEnded && run.functionExit?._tag === "Failure") caller.interruptUnsafe()
+    return Effect.acquireUseRelease(
+      Effect.sync(() => run.transactionCallers.add(caller)),
+      () => transaction,
+      () => Effect.sync(() => run.transactionCallers.delete(caller))
+    )
+  })
 
 /** Returns the warnings of a success. A success compensates nothing, because the function may rely on the request. */
 export const describeUnanswered = ({ unanswered }: Run): ReadonlyArray<string> =>

@@ -126,6 +126,8 @@ export class Run {
   readonly finalizers = new Finalizers(this)
   /** The `compensable` requests that the function has reached, and whose value their caller has not received. */
   readonly unanswered = new Set<Unanswered>()
+  /** The function's fibers that wait for an `activityTx` or an `activitySql`. */
+  readonly transactionCallers = new Set<Fiber.Fiber<unknown, unknown>>()
   /** Answers `DgenWorkflow.patched`, which chooses between old and new code. */
   readonly patches: Patches
   /** Derives the function's keys for `DgenWorkflow.idempotencyKey`. */
