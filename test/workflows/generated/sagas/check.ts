@@ -47,14 +47,17 @@ const rulesOfNode = (saga: Saga, end: End, name: string, observation: Observatio
   const always = { "has taken effect twice": applied > 1, "was undone twice": undone > 1 }
   if (name === FINALIZER) return { ...always, "has not run": has(history, "finalizer") && undone === 0 && !isLost }
   if (status === "succeeded") {
-    const warnings = logs.filter((log) => log.includes(id) && /may be in effect/.test(log) && log.includes(`"${name}"`)).length
+    const warnings = logs.filter((log) =>
+      log.includes(id) && /may be in effect/.test(log) && log.includes(`"${name}"`)
+    ).length
     const isHeld = provider.countApplied(execution, name) > 0 && !names.includes(name)
     return {
       ...always,
       "is part of a success, but has not taken effect": names.includes(name) && applied === 0,
       "was compensated after a success": has(history, "find", "undo") || undone > 0,
       "has caused a warning in vain": names.includes(name) && warnings > 0,
-      [`may be in effect after a success, with ${warnings} warnings`]: (isHeld || isUnanswered(history)) && warnings !== 1
+      [`may be in effect after a success, with ${warnings} warnings`]: (isHeld || isUnanswered(history)) &&
+        warnings !== 1
     }
   }
   const lookup = callsOf(history, "find").findLast(({ end }) => end === "answered")

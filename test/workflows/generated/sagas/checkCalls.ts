@@ -1,5 +1,18 @@
 /** Judges each entry of a saga's journal by the entries before it. The rules are the promises of `compensable` and of compensations. */
-import { type Call, callsOf, type Entry, has, historyOf, HOUR, isCall, isRefusedAtOnce, MINUTE, openSends, type Report, since } from "./journal.ts"
+import {
+  type Call,
+  callsOf,
+  type Entry,
+  has,
+  historyOf,
+  HOUR,
+  isCall,
+  isRefusedAtOnce,
+  MINUTE,
+  openSends,
+  type Report,
+  since
+} from "./journal.ts"
 import { nodesOf, type Request, type Saga } from "./program.ts"
 import { MESSAGES } from "./provider.ts"
 import { PLAIN_TIMEOUT_MILLIS } from "./workflows.ts"
@@ -24,7 +37,8 @@ interface Context {
   readonly isCalm: boolean
 }
 
-const isTooLate = ({ at }: Call, [first]: ReadonlyArray<Call>) => first !== undefined && at - first.at > REPEAT_LIMIT_MILLIS + TOLERANCE_MILLIS
+const isTooLate = ({ at }: Call, [first]: ReadonlyArray<Call>) =>
+  first !== undefined && at - first.at > REPEAT_LIMIT_MILLIS + TOLERANCE_MILLIS
 
 const rulesOfSend = (call: Call, { before, isCalm }: Context): Rules => ({
   "was sent again after its result": has(before, "value"),
@@ -38,7 +52,8 @@ const rulesOfSend = (call: Call, { before, isCalm }: Context): Rules => ({
 const rulesOfFind = ({ at }: Call, { before, isCalm, request }: Context): Rules => {
   const sends = callsOf(before, "send")
   return {
-    "was looked up although its result was recorded": has(before, "value") || (isCalm && sends.at(-1)?.end === "answered"),
+    "was looked up although its result was recorded": has(before, "value") ||
+      (isCalm && sends.at(-1)?.end === "answered"),
     "was looked up although it was never sent": isCalm && sends.length === 0,
     "was looked up after a final refusal": !has(before, "force", "retry") &&
       (has(before, "refusal") || (isCalm && isRefusedAtOnce(sends))),
@@ -48,7 +63,7 @@ const rulesOfFind = ({ at }: Call, { before, isCalm, request }: Context): Rules 
 }
 
 const rulesOfUndo = (call: Call, { before }: Context): Rules => ({
-  "was undone again after more than twelve hours": isTooLate(call, callsOf(since(before, "resume"), "undo")),
+  "was undone again after more than twelve hours": isTooLate(call, callsOf(since(before, "resume"), "undo"))
 })
 
 const rulesOfCall = (call: Call, context: Context): Rules => {

@@ -41,7 +41,8 @@ export const isCall = (entry: Entry): entry is Call => "key" in entry
 export const callsOf = (entries: Entries, kind: Call["kind"]) =>
   entries.filter(isCall).filter((call) => call.kind === kind)
 
-export const has = (entries: Entries, ...kinds: Array<Entry["kind"]>) => entries.some(({ kind }) => kinds.includes(kind))
+export const has = (entries: Entries, ...kinds: Array<Entry["kind"]>) =>
+  entries.some(({ kind }) => kinds.includes(kind))
 
 export const since = (entries: Entries, ...kinds: Array<Entry["kind"]>): Entries =>
   entries.slice(entries.findLastIndex(({ kind }) => kinds.includes(kind)) + 1)

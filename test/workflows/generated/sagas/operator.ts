@@ -34,7 +34,8 @@ export interface Desk {
 const commandsFor = (execution: string) => {
   const workflow = workflowOf(execution)._tag
   return {
-    retry: (options: RetryOptions) => Effect.result(Tenant.transact(Admin.workflows.retry(workflow, execution, options))),
+    retry: (options: RetryOptions) =>
+      Effect.result(Tenant.transact(Admin.workflows.retry(workflow, execution, options))),
     resume: Tenant.transact(Admin.workflows.resume(workflow, execution)),
     interrupt: Tenant.transact(Admin.workflows.interrupt(workflow, execution)),
     giveUp: Tenant.transact(Admin.workflows.interrupt(workflow, execution, { unsafe: true }))
@@ -60,7 +61,10 @@ const repair = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, ex
 })
 
 const namesIn = (text: string): Array<string> =>
-  Array.from(text.matchAll(new RegExp(`(?:compensation of|that calls) "(?:undo )?(s\\d+|${FINALIZER})"`, "g")), (match) => match[1]!)
+  Array.from(
+    text.matchAll(new RegExp(`(?:compensation of|that calls) "(?:undo )?(s\\d+|${FINALIZER})"`, "g")),
+    (match) => match[1]!
+  )
 
 const settleByHand = Effect.fnUntraced(function*(desk: Desk, execution: string, { error, remedy }: Problem) {
   const { givenUp, provider, saga } = desk

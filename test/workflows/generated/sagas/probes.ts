@@ -32,12 +32,15 @@ export const probeRetries = Effect.fnUntraced(function*(saga: Saga, journal: Jou
     for (const force of isOver ? [true] : [true, false]) {
       const outcome = yield* tryRetry(execution, { from, force })
       const discarded = outcome._tag === "Accepted" ? [from, ...outcome.plan.repeated.map(({ name }) => name)] : []
-      const isFinal = isOver && status === "failed" && outcome._tag === "OperationRefused" && outcome.reason !== "status"
+      const isFinal = isOver && status === "failed" && outcome._tag === "OperationRefused" &&
+        outcome.reason !== "status"
       violations.push(...listViolated(`a retry of ${execution} from ${from}`, {
         "is accepted although compensations have begun": isOver && outcome._tag === "Accepted",
         "discards a request that has succeeded": succeeded.some((name) => discarded.includes(name)),
-        "discards a request without an answer, and without force": !force && unanswered.some((name) => discarded.includes(name)),
-        "is refused without advice": isFinal && ![/is over/, /twice/, /SuspendOnFailure/].every((words) => words.test(outcome.message))
+        "discards a request without an answer, and without force": !force &&
+          unanswered.some((name) => discarded.includes(name)),
+        "is refused without advice": isFinal &&
+          ![/is over/, /twice/, /SuspendOnFailure/].every((words) => words.test(outcome.message))
       }))
     }
   }
@@ -55,7 +58,12 @@ export const probeRetryAll = Effect.fnUntraced(function*(journal: Journal, faile
  * `execution` must be suspended, and no problem. Two failures need not be problems yet: one that `Activity.retry` handles,
  * and a `PermanentFailure` while the remaining compensations run.
  */
-export const findHiddenFailure = ({ root }: Saga, journal: Journal, givenUp: ReadonlySet<string>, { execution }: End) => {
+export const findHiddenFailure = (
+  { root }: Saga,
+  journal: Journal,
+  givenUp: ReadonlySet<string>,
+  { execution }: End
+) => {
   const last = journal.filter(isCall).findLast((call) => call.execution === execution)
   const isHidden = last !== undefined && last.kind !== "send" && last.end === "failed" && last.answer !== "declined" &&
     !givenUp.has(`${execution} ${last.name}`) &&

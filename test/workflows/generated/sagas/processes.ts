@@ -13,7 +13,9 @@ import { Order, workersOf, World } from "./workflows.ts"
 
 export const SagaTenant = Tenant.layer(["sagas"])
 
-const refuse = Effect.fail(new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) }))
+const refuse = Effect.fail(
+  new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) })
+)
 
 export const cancelFirst = ({ cancel }: Saga) =>
   Effect.orDie(Tenant.transact(Admin.workflows.interrupt(Order._tag, "a", { unsafe: cancel?.isUnsafe })))
@@ -30,19 +32,23 @@ const makeScript = ({ orders }: Saga) => {
 }
 
 /** Starts a process with `hook` around each of its commits. Returns the effect that stops it. */
-const startProcess = Effect.fnUntraced(function*(saga: Saga, world: World["Service"], hook: (commit: Commit) => Commit) {
-  const backend = yield* Backend.Backend
-  const hooked = interceptCommits(backend, (request, commit) => createsMarker(request) ? commit : hook(commit))
-  const begin = Effect.suspend(() => world.isDead() ? refuse : hooked.begin)
-  const layer = workersOf(saga).pipe(
-    Layer.provide(DgenWorkflow.layer({ leaseTimeout: 1_000, shutdownGrace: 0, ...saga.evicts && { maxCachedRuns: 0 } })),
-    Layer.provide(SagaTenant),
-    Layer.provide([Layer.succeed(Backend.Backend, { ...backend, begin }), Layer.succeed(World, world)])
-  )
-  const scope = yield* Scope.fork(yield* Effect.scope)
-  yield* Layer.buildWithScope(Layer.fresh(layer), scope)
-  return Scope.close(scope, Exit.void)
-})
+const startProcess = Effect.fnUntraced(
+  function*(saga: Saga, world: World["Service"], hook: (commit: Commit) => Commit) {
+    const backend = yield* Backend.Backend
+    const hooked = interceptCommits(backend, (request, commit) => createsMarker(request) ? commit : hook(commit))
+    const begin = Effect.suspend(() => world.isDead() ? refuse : hooked.begin)
+    const layer = workersOf(saga).pipe(
+      Layer.provide(
+        DgenWorkflow.layer({ leaseTimeout: 1_000, shutdownGrace: 0, ...saga.evicts && { maxCachedRuns: 0 } })
+      ),
+      Layer.provide(SagaTenant),
+      Layer.provide([Layer.succeed(Backend.Backend, { ...backend, begin }), Layer.succeed(World, world)])
+    )
+    const scope = yield* Scope.fork(yield* Effect.scope)
+    yield* Layer.buildWithScope(Layer.fresh(layer), scope)
+    return Scope.close(scope, Exit.void)
+  }
+)
 
 export const startWorkers = Effect.fnUntraced(function*(saga: Saga, provider: Provider, journal: Journal) {
   const { cancel, crash, fault } = saga
@@ -51,42 +57,49 @@ export const startWorkers = Effect.fnUntraced(function*(saga: Saga, provider: Pr
   const inBackground = (effect: Effect.Effect<unknown, never, Tenant.Tenant>) =>
     Effect.sync(() => void Effect.runForkWith(context)(Effect.forkIn(effect, scope)))
   const state = { commit: 0, call: 0, crashedAt: Infinity }
-  const isAt = (moment: Moment | undefined, after: Moment["after"]) => moment?.after === after && moment.number === state[after]
+  const isAt = (moment: Moment | undefined, after: Moment["after"]) =>
+    moment?.after === after && moment.number === state[after]
   const script = makeScript(saga)
   let hasFault = fault?.fromMillis === 0
   let stop: Effect.Effect<void> = Effect.void
-  const replace = (downMillis: number): Effect.Effect<void> => oneAtATime.withPermit(Effect.gen(function*() {
-    yield* stop
-    if (downMillis > 0) yield* skip(downMillis)
-    let isDead = false
-    // The commits with which a process starts are not counted.
-    let hasStarted = false
-    const isBadVersion = hasFault
-    const isFaulty = (label: string) =>
-      fault !== undefined && (fault.isDeploy ? isBadVersion : hasFault) && new RegExp(`^${fault.labels}$`).test(label)
-    const strike = Effect.suspend(() => {
-      isDead = crash!.kind !== "shutdown"
-      state.crashedAt = clock.currentTimeMillisUnsafe()
-      return inBackground(replace(crash!.downMillis))
-    })
-    const onCommit = (commit: Commit): Commit => {
-      if (isDead) return refuse
-      if (!hasStarted) return commit
-      state.commit++
-      const applied = isAt(cancel, "commit") ? Effect.ensuring(commit, inBackground(cancelFirst(saga))) : commit
-      if (!isAt(crash, "commit")) return applied
-      return crash!.kind === "before" ? Effect.andThen(strike, refuse) : Effect.tap(applied, strike)
-    }
-    const onCall = Effect.gen(function*() {
-      if (!hasStarted) return
-      state.call++
-      if (isAt(cancel, "call")) yield* inBackground(cancelFirst(saga))
-      if (isAt(crash, "call")) yield* strike
-    })
-    const nextAnswer = (execution: string, label: string) => isFaulty(label) ? fault!.answer : script(execution, label)
-    stop = yield* startProcess(saga, { provider, journal, nextAnswer, isFaulty, isDead: () => isDead, onCall }, onCommit)
-    hasStarted = true
-  })).pipe(Effect.provideContext(context), Effect.orDie)
+  const replace = (downMillis: number): Effect.Effect<void> =>
+    oneAtATime.withPermit(Effect.gen(function*() {
+      yield* stop
+      if (downMillis > 0) yield* skip(downMillis)
+      let isDead = false
+      // The commits with which a process starts are not counted.
+      let hasStarted = false
+      const isBadVersion = hasFault
+      const isFaulty = (label: string) =>
+        fault !== undefined && (fault.isDeploy ? isBadVersion : hasFault) && new RegExp(`^${fault.labels}$`).test(label)
+      const strike = Effect.suspend(() => {
+        isDead = crash!.kind !== "shutdown"
+        state.crashedAt = clock.currentTimeMillisUnsafe()
+        return inBackground(replace(crash!.downMillis))
+      })
+      const onCommit = (commit: Commit): Commit => {
+        if (isDead) return refuse
+        if (!hasStarted) return commit
+        state.commit++
+        const applied = isAt(cancel, "commit") ? Effect.ensuring(commit, inBackground(cancelFirst(saga))) : commit
+        if (!isAt(crash, "commit")) return applied
+        return crash!.kind === "before" ? Effect.andThen(strike, refuse) : Effect.tap(applied, strike)
+      }
+      const onCall = Effect.gen(function*() {
+        if (!hasStarted) return
+        state.call++
+        if (isAt(cancel, "call")) yield* inBackground(cancelFirst(saga))
+        if (isAt(crash, "call")) yield* strike
+      })
+      const nextAnswer = (execution: string, label: string) =>
+        isFaulty(label) ? fault!.answer : script(execution, label)
+      stop = yield* startProcess(
+        saga,
+        { provider, journal, nextAnswer, isFaulty, isDead: () => isDead, onCall },
+        onCommit
+      )
+      hasStarted = true
+    })).pipe(Effect.provideContext(context), Effect.orDie)
   yield* replace(0)
   const setFault = (value: boolean) =>
     Effect.suspend(() => {

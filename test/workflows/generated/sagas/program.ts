@@ -151,17 +151,32 @@ const SENDS: ReadonlyArray<Script> = [
   ["ok", "declined", "declined"],
   ["slow", "declined", "declined"]
 ]
+/** After these, the request has not arrived, so an operator may force a retry. */
+const OUTAGES: ReadonlyArray<Script> = [
+  ["unavailable", "unavailable", "unavailable", "declined"],
+  ["unavailable", "declined", "declined", "lost"],
+  ["broken", "declined"]
+]
 const FINDS: ReadonlyArray<Script> = [["lost"], ["unavailable"], ["broken", "unavailable"]]
 const UNDOS: ReadonlyArray<Script> = [...FINDS, ["declined"], ["declined"], ["garbled"], ["lost", "lost"], ["slow"]]
 
-const generateAnswers = (root: Node, random: SeededRandom, pick: Pick): Order["answers"] => {
+const generateAnswers = (
+  root: Node,
+  sends: ReadonlyArray<Script>,
+  random: SeededRandom,
+  pick: Pick
+): Order["answers"] => {
   const maybe = (probability: number, label: string, scripts: ReadonlyArray<Script>) =>
     random.chance(probability) ? [[label, pick(...scripts)] as const] : []
   const answersOf = ({ kind, name }: Node) => {
     if (kind === "ship") return maybe(0.65, `ship ${name}`, [["declined"], ["declined", "declined"]])
     if (kind === "debit") return maybe(0.3, `undo ${name}`, UNDOS)
     if (kind !== "request") return []
-    return [...maybe(0.5, `send ${name}`, SENDS), ...maybe(0.2, `find ${name}`, FINDS), ...maybe(0.2, `undo ${name}`, UNDOS)]
+    return [
+      ...maybe(0.5, `send ${name}`, sends),
+      ...maybe(0.2, `find ${name}`, FINDS),
+      ...maybe(0.2, `undo ${name}`, UNDOS)
+    ]
   }
   return Object.fromEntries([...nodesOf(root).flatMap(answersOf), ...maybe(0.25, `undo ${FINALIZER}`, UNDOS)])
 }
@@ -202,14 +217,16 @@ export const generate = (seed: number): Saga => {
   const cancelMoment = pick<Moment>({ after: "commit", number: 0 }, crashMoment, moment(), moment(), moment())
   const cancel = maybe(0.5, { ...cancelMoment, isUnsafe: random.chance(0.25) })
   const operator = pick("waits", "waits", "resumes", "givesUp")
+  const suspendsOnFailure = random.chance(0.35)
+  const sends = suspendsOnFailure ? [...SENDS, ...OUTAGES, ...OUTAGES, ...OUTAGES, ...OUTAGES] : SENDS
   return {
     root,
     hasFinalizer: random.chance(0.5),
-    suspendsOnFailure: random.chance(0.3),
+    suspendsOnFailure,
     evicts: random.chance(0.5),
     orders: ["a", "b", "c"].slice(0, random.between(2, 3)).map((name) => ({
       name,
-      answers: generateAnswers(root, random, pick),
+      answers: generateAnswers(root, sends, random, pick),
       delayMillis: name === "a" && cancel?.number === 0 ? 14 * 24 * HOUR : pick(0, 0, 1_500)
     })),
     cancel,

@@ -31,7 +31,9 @@ const readEnds = Stream.runCollect(Admin.workflows.listAll()).pipe(
 )
 
 const readCounters = ({ root }: Saga, ends: ReadonlyArray<End>) => {
-  const names = nodesOf(root).flatMap(({ kind, name }) => kind === "take" || kind === "debit" ? [name, `undo ${name}`] : [])
+  const names = nodesOf(root).flatMap(({ kind, name }) =>
+    kind === "take" || kind === "debit" ? [name, `undo ${name}`] : []
+  )
   const keys = ends.flatMap(({ execution }) => names.map((name) => counterOf(execution, name)))
   return Effect.map(Tenant.transact(Effect.forEach(keys, readCounter)), (counts) => new Map(Array.zip(keys, counts)))
 }

@@ -3,7 +3,18 @@ import { Context, Effect, Fiber, Layer, Schedule, Schema } from "effect"
 import { DgenWorkflow, Jobs, Transaction } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { type Call, type Journal, MINUTE, type Report } from "./journal.ts"
-import { BAD_RESULT, type Choice, FINALIZER, type Group, type Node, nodesOf, type Request, REUSED_NAME, type Saga, type Take } from "./program.ts"
+import {
+  BAD_RESULT,
+  type Choice,
+  FINALIZER,
+  type Group,
+  type Node,
+  nodesOf,
+  type Request,
+  REUSED_NAME,
+  type Saga,
+  type Take
+} from "./program.ts"
 import { type Answer, Declined, MESSAGES, type Provider } from "./provider.ts"
 
 const error = Schema.Literals(["declined", "no answer"])
@@ -77,9 +88,13 @@ const plainUndo = (execution: string, name: string) =>
     name: `undo ${name}`,
     error,
     execute: DgenWorkflow.idempotencyKey(`undo ${name}`).pipe(
-      Effect.flatMap((key) => callProvider("undo", { execution, name, key }, (provider, request) => provider.undo(request))),
+      Effect.flatMap((key) =>
+        callProvider("undo", { execution, name, key }, (provider, request) => provider.undo(request))
+      ),
       Effect.timeout(PLAIN_TIMEOUT_MILLIS),
-      Effect.catch((cause) => cause instanceof Jobs.PermanentFailure ? Effect.die(cause) : Effect.fail("no answer" as const)),
+      Effect.catch((cause) =>
+        cause instanceof Jobs.PermanentFailure ? Effect.die(cause) : Effect.fail("no answer" as const)
+      ),
       Effect.asVoid
     )
   }).pipe(Activity.retry({ schedule: Schedule.spaced(20 * MINUTE) }), Effect.orDie)
@@ -89,7 +104,8 @@ export const counterOf = (execution: string, name: string) => `${execution} ${na
 
 export const readCounter = (key: string) => Effect.map(Transaction.get([key]), (bytes) => bytes?.[0] ?? 0)
 
-const increment = (key: string) => Effect.flatMap(readCounter(key), (count) => Transaction.set([key], Uint8Array.of(count + 1)))
+const increment = (key: string) =>
+  Effect.flatMap(readCounter(key), (count) => Transaction.set([key], Uint8Array.of(count + 1)))
 
 const interpretTake = (execution: string, { kind, name, reusedName = name }: Take): Body =>
   World.use(({ isFaulty }) => {
@@ -125,7 +141,10 @@ const together = (parts: ReadonlyArray<Body>, concurrency: number): Body =>
 const interpretGroup = ({ kind }: Group, parts: ReadonlyArray<Body>): Body => {
   if (kind === "all" || kind === "pool") return together(parts, 2)
   if (kind === "deadline") {
-    return Effect.timeoutOrElse(together(parts, 1), { duration: DEADLINE_MILLIS, orElse: () => Effect.fail("no answer" as const) })
+    return Effect.timeoutOrElse(together(parts, 1), {
+      duration: DEADLINE_MILLIS,
+      orElse: () => Effect.fail("no answer" as const)
+    })
   }
   if (kind !== "fork" && kind !== "forkDetach") return together(parts, 1)
   const forked = kind === "fork" ? Effect.forkChild(parts[0]!) : Effect.forkDetach(parts[0]!)
