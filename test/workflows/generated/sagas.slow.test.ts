@@ -32,7 +32,7 @@ describe("generated sagas", () => {
     assert.includeMembers(sagas.map(({ fault }) => fault?.isDeploy), [true, false])
     assert.includeMembers(sagas.map(({ fault }) => fault?.millis), [10.5 * HOUR, 30 * HOUR, Infinity])
     assert.include(sagas.map(({ fault }) => fault?.labels), REUSED_NAME)
-    assert.includeMembers(sagas.map(({ crash }) => crash?.downMillis), [0, 10 * HOUR, 48 * HOUR])
+    assert.includeMembers(sagas.map(({ crash }) => crash?.downMillis), [0, 9 * HOUR, 48 * HOUR])
     assert.includeMembers(sagas.map(({ suspendsOnFailure }) => suspendsOnFailure), [true, false])
   })
 

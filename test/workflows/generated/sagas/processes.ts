@@ -91,8 +91,11 @@ export const startWorkers = Effect.fnUntraced(function*(saga: Saga, provider: Pr
         if (isAt(cancel, "call")) yield* inBackground(cancelFirst(saga))
         if (isAt(crash, "call")) yield* strike
       })
-      const nextAnswer = (execution: string, label: string) =>
-        isFaulty(label) ? fault!.answer : script(execution, label)
+      const nextAnswer = (execution: string, label: string) => {
+        // The script also advances during a fault. Otherwise its failures would make that outage longer.
+        const scripted = script(execution, label)
+        return isFaulty(label) ? fault!.answer : scripted
+      }
       stop = yield* startProcess(
         saga,
         { provider, journal, nextAnswer, isFaulty, isDead: () => isDead, onCall },

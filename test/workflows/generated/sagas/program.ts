@@ -233,7 +233,7 @@ export const generate = (seed: number): Saga => {
     crash: maybe(0.55, {
       ...crashMoment,
       kind: pick("before", "after", "shutdown"),
-      downMillis: pick(0, 0, 10 * HOUR, 48 * HOUR, 48 * HOUR)
+      downMillis: pick(0, 0, 9 * HOUR, 48 * HOUR, 48 * HOUR)
     }),
     fault: maybe(0.55, generateFault(root, operator, random, pick)),
     operator
