@@ -7,6 +7,9 @@ COPY src ./src
 # With SQLite, mount a named volume at /data. With DATABASE_URL, the container stores nothing.
 ENV HOST=0.0.0.0 SQLITE_FILE=/data/app.db
 VOLUME /data
+# In a small container, Node's default makes garbage collection take much of the CPU time.
+# This setting needs a container with at least 512 MB of memory.
+ENV NODE_OPTIONS=--max-semi-space-size=32
 USER node
 EXPOSE 3000
 # Node runs directly, so that it receives SIGTERM and can finish its work.

@@ -15,6 +15,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Tuple from "../../../Tuple.ts"
+import { isYoungGenerationSmall } from "../../base/memory/youngGeneration.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
@@ -88,6 +89,12 @@ const describeStart = (name: Subject): string =>
     : `${name}: the process is overloaded, and has begun to reject calls with Overloaded. ` +
       "Add capacity or reduce the load, or look for a blocked server with `tenants problems`"
 
+const describeMemory = (): string =>
+  isYoungGenerationSmall()
+    ? ". V8's young generation is very small in this process, so garbage collection takes much of its CPU time. " +
+      "Give the process at least 512 MB of memory, and set NODE_OPTIONS=--max-semi-space-size=32"
+    : ""
+
 const describeEnd = ({ calls, requests }: Episode): string =>
   "the process is no longer overloaded" +
   (calls === 0 ? "" : `. It has rejected ${calls} ${calls === 1 ? "call" : "calls"}`) +
@@ -101,7 +108,7 @@ const report = Effect.fnUntraced(function*(tenant: TenantRuntime, name: Subject)
   const begin = Effect.suspend(() => {
     if (hasRow) episode.rows++
     episode.subjects++
-    return episode.subjects > 1 ? Effect.void : log(describeStart(name))
+    return episode.subjects > 1 ? Effect.void : log(describeStart(name) + describeMemory())
   })
   const end = () => {
     latestOf(tenant).delete(name)

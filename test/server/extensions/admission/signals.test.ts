@@ -1,6 +1,6 @@
 /** Tests what operators and remote clients see of an overload. */
 import { NodeHttpServer } from "@effect/platform-node"
-import { assert, it } from "@effect/vitest"
+import { assert, describe, it, vi } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Metric, Schema, type Scope } from "effect"
 import { Admin, DgenProxy, DgenProxyServer, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
@@ -97,6 +97,27 @@ itVirtual(
   })),
   "2 minutes"
 )
+
+describe.each([
+  { mebibytes: 512, options: "", isNamed: true },
+  { mebibytes: 512, options: "--enable-source-maps --max-semi-space-size=32", isNamed: false },
+  { mebibytes: 1_024, options: "", isNamed: false },
+  { mebibytes: 1_024, options: "--max-semi-space-size=32 --max_semi_space_size=1", isNamed: true }
+])("in a container of $mebibytes MB with the options $options", ({ isNamed, mebibytes, options }) => {
+  itVirtual(
+    `the warning of an overload ${isNamed ? "names" : "does not name"} the flag for V8's young generation`,
+    withFixture(Effect.fnUntraced(function*(fixture) {
+      vi.stubEnv("NODE_OPTIONS", options)
+      const memory = vi.spyOn(process, "constrainedMemory").mockReturnValue(mebibytes * 2 ** 20)
+      yield* Effect.addFinalizer(() => Effect.sync(() => [vi.unstubAllEnvs(), memory.mockRestore()]))
+      yield* burst(fixture)
+      const [warning] = fixture.logs.lines
+      assert.include(warning, "the process is overloaded")
+      assert.strictEqual(warning!.includes("--max-semi-space-size"), isNamed)
+    })),
+    "2 minutes"
+  )
+})
 
 it("the rejections of a process that has crashed stop being a problem", () => {
   const row = ["overloaded", "Shop", 0, 10_000]

@@ -1,0 +1,25 @@
+/**
+ * V8 allocates new objects in its young generation, which consists of _semi-spaces_. If they are small, the objects that a
+ * call holds while it waits for the store move to the old generation, where collecting them takes much more CPU time.
+ */
+import { totalmem } from "node:os"
+
+const MIB = 2 ** 20
+
+/** With up to this much memory, V8 gives a semi-space only 1 MiB by default. */
+const SMALL_MEMORY_BYTES = 512 * MIB
+
+const FLAG = /--max[-_]semi[-_]space[-_]size=(\d+)/g
+
+/**
+ * Returns whether a semi-space can have only 1 MiB. V8 reports only its present size, which is also small after an idle
+ * period, so the limit is derived from the flag or else from the memory, as V8 does.
+ */
+export const isYoungGenerationSmall = (): boolean => {
+  // The last flag wins, and 0 selects the default.
+  const flags = [process.env.NODE_OPTIONS ?? "", ...process.execArgv].join(" ")
+  const mebibytes = Number([...flags.matchAll(FLAG)].at(-1)?.[1] ?? 0)
+  if (mebibytes > 0) return mebibytes === 1
+  // A process without a limit gets 0, and Bun and Deno may lack the function.
+  return Math.min(totalmem(), process.constrainedMemory?.() || Infinity) <= SMALL_MEMORY_BYTES
+}
