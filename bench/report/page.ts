@@ -41,7 +41,7 @@ const groupByRun = (names: ReadonlyArray<string>, load: typeof loadResults) => {
 }
 
 const listConditions = (names: ReadonlyArray<string>, load: typeof loadResults): string => {
-  const warmed = names.filter((name) => !["coldStart", "tenants", "catchUp", "retention"].includes(name))
+  const warmed = names.filter((name) => !["coldStart", "tenants", "catchUp", "retention", "diskReads"].includes(name))
   const warmUps = warmed.map(load).flatMap(({ cases }) => cases.map((result) => result.warmUpSeconds))
   const caveat = Math.min(...warmUps) < WARM_UP_SECONDS
     ? `. V8 needs about ${WARM_UP_SECONDS} s, which new runs allow, so these figures may understate the systems that run in Node`

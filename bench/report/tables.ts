@@ -1,6 +1,7 @@
 /** Formats results as Markdown, for the terminal and for the page. */
 import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
+import type { DiskRound } from "../diskReads/benchmark.ts"
 import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benchmark.ts"
 import type { StoreRound } from "../foundationDb/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
@@ -223,6 +224,16 @@ const retentionTables = ({ cases }: Results<RetentionRound & KindsRound>): strin
     return hasKinds ? kindsTable(rows) : jobRetentionTable(rows)
   }).join("\n\n")
 
+const diskTable = ({ cases }: Results<DiskRound>): string =>
+  table(
+    ["Operation", "Store, MB", "Pages that its commits read", "Pages that its reads read"],
+    cases.map(({ rows: [row], title }) => [
+      withProblems(title, row!),
+      spread(row!.rounds.map((round) => Math.round(round.storeBytes / 1e6))),
+      ...(["commitPages", "readPages"] as const).map((column) => row!.rounds[0]?.[column].toFixed(2) ?? "–")
+    ])
+  )
+
 /** The formatter of each benchmark of the page. */
 export const TABLES = {
   carts: rateTables,
@@ -241,5 +252,6 @@ export const TABLES = {
   coldStart: coldStartTable,
   foundationDb: storesTable,
   catchUp: catchUpTables,
-  retention: retentionTables
+  retention: retentionTables,
+  diskReads: diskTable
 }

@@ -3,6 +3,7 @@ import { parseArgs } from "node:util"
 import { carts, delayed, sqlite } from "../carts/benchmark.ts"
 import { coldStart } from "../coldStart/benchmark.ts"
 import { commitLock } from "../commitLock/benchmark.ts"
+import { diskReads } from "../diskReads/benchmark.ts"
 import { everyday } from "../everyday/benchmark.ts"
 import { fastPaths } from "../fastPaths/benchmark.ts"
 import { foundationDb } from "../foundationDb/benchmark.ts"
@@ -34,6 +35,7 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   foundationDb,
   catchUp,
   retention,
+  diskReads,
   fastPaths
 }
 

@@ -76,7 +76,7 @@ describe("keys of jobs and workflows on PostgreSQL", () => {
     )
   }
 
-  for (const [steps, reads, writes] of [[0, 6, 21], [3, 12, 27], [10, 26, 41]] as const) {
+  for (const [steps, reads, writes] of [[0, 9, 21], [3, 15, 27], [10, 29, 41]] as const) {
     const Flow = define("Flow")
     const activities = Array.from({ length: steps }, (_, index) => step([], `step ${index}`))
     const worker = Flow.toLayer(() => Effect.as(Effect.forEach(activities, (each) => each), "x".repeat(20_000)))
@@ -132,10 +132,10 @@ describe("keys of calls on PostgreSQL", () => {
       const elsewhere = inTenant(yield* Effect.provideService(otherTenantLayer, Backend.Backend, otherBackend))
       const routes = [
         // A new server also adds itself to the list, to the count and to the alarm index.
-        ["new", yield* measureCalls("a"), 6, 13],
+        ["new", yield* measureCalls("a"), 7, 13],
         ["cached", yield* measureCalls("b"), 5, 9],
         ["queued", yield* elsewhere(measureCalls("c")), 9, 23],
-        ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]
+        ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 7, 9]
       ] as const
       for (const [route, measured, reads, writes] of routes) assertWithin(measured, { reads, writes }, route)
     })

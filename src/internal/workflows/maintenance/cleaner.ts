@@ -18,7 +18,8 @@ import { startRetentionSweeper } from "../../jobs/maintenance/retention.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { type Address, isUnfinished, keyOf, readState, type State } from "../storage/layout.ts"
+import { withWarmUp } from "../../store/transaction/reads/warmUp.ts"
+import { type Address, isUnfinished, keyOf, neighbourKeys, readState, type State } from "../storage/layout.ts"
 import { clearRows, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
 
 /** A short retention makes the passes more frequent, down to this time between them. */
@@ -40,7 +41,10 @@ const expire = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address
 ): Effect.fn.Return<"remove" | "keep" | "again"> {
-  const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
+  const [state, { next, parents }] = yield* allReads([
+    withWarmUp(tx, readState(tx, address), () => neighbourKeys(tx, address)),
+    readParents(tx, address)
+  ])
   if (isUnfinished(state)) return "keep"
   const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, address)))
   const ended = parents.filter((_, index) => !needsResult(states[index], state))

@@ -23,9 +23,10 @@ import { startEagerly } from "../../jobs/worker/eagerStart.ts"
 import type { Worker } from "../../jobs/worker/worker.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { MIN_HIT_STREAK, speculate } from "../../store/transaction/reads/speculation.ts"
+import { needsWarmUp, withWarmUp } from "../../store/transaction/reads/warmUp.ts"
 import { allowLateNotification } from "../../store/watches/watch.ts"
 import type { LeasedRows } from "../run/lease.ts"
-import { type Address, type Entry, expectEmpty, keyOf, type State } from "../storage/layout.ts"
+import { type Address, type Entry, expectEmpty, keyOf, neighbourKeys, type State } from "../storage/layout.ts"
 import type { StoredPayload } from "../storage/payloads.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import type { Queueing } from "./limitsAndOptions.ts"
@@ -90,8 +91,13 @@ export class EagerStarter {
     const jobScope = { ...Executions.jobScopeOf(tx, address), model: this.#model }
     const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
     const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
-    if (this.#hitStreak >= MIN_HIT_STREAK) keys.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
-    const [jobRow, stateRow, settings] = yield* allReads(keys.map((key) => tx.get(key)))
+    const neighbours = () => neighbourKeys(tx, address, payload)
+    if (this.#hitStreak >= MIN_HIT_STREAK) {
+      // The commit checks the assumptions before it takes its lock, which brings the neighbours' pages into memory.
+      const absent = needsWarmUp(tx) ? [...keys, ...neighbours()] : keys
+      absent.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
+    }
+    const [jobRow, stateRow, settings] = yield* withWarmUp(tx, allReads(keys.map((key) => tx.get(key))), neighbours)
     const exists = jobRow !== undefined || stateRow !== undefined
     this.#hitStreak = exists || settings !== undefined ? 0 : this.#hitStreak + 1
     if (exists) return undefined

@@ -112,6 +112,16 @@ export const keyOf = (
   path: Tuple.Tuple = []
 ): Uint8Array => Tuple.pack([...WORKFLOWS, workflow, kind, fitToKey(id), ...path.map(fitToKey)], prefix)
 
+/**
+ * Returns keys next to the rows that the start and the end of an execution write without reading them. No row has these
+ * keys, so reading them costs little and brings the pages into the store's memory (`store/transaction/reads/warmUp.ts`).
+ */
+export const neighbourKeys = (tx: Attempt, address: Address, { key }: Origin = {}): ReadonlyArray<Uint8Array> => [
+  keyOf(tx, address, "history"),
+  keyOf(tx, address, "result"),
+  ...key === undefined ? [] : [Tuple.pack([key], Keys.in(tx.prefix, [address.workflow]).prefix)]
+]
+
 export const statusKey = (
   { prefix }: Attempt,
   { id, workflow }: Address,

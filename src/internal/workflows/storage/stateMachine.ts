@@ -54,6 +54,7 @@ import { expectWorker } from "../../jobs/subscriptions/missingWorker.ts"
 import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { readExistence, removeRow } from "../../store/transaction/reads/existence.ts"
+import { withWarmUp } from "../../store/transaction/reads/warmUp.ts"
 import { notifySubscribers } from "../../store/watches/keyWatcher.ts"
 import { recordMetric } from "../metrics.ts"
 import type { Queueing } from "../start/limitsAndOptions.ts"
@@ -70,6 +71,7 @@ import {
   isInterrupted,
   isUnfinished,
   keyOf,
+  neighbourKeys,
   type Origin,
   originRows,
   type Path,
@@ -244,7 +246,7 @@ export const start = Effect.fnUntraced(function*(
   queueing: Queueing
 ) {
   const [stored] = yield* allReads([
-    readState(tx, address),
+    withWarmUp(tx, readState(tx, address), () => neighbourKeys(tx, address, payload)),
     Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
   ])
   // Another fiber of this transaction may have started the execution during the read.
@@ -259,9 +261,14 @@ export const start = Effect.fnUntraced(function*(
 /** Like `start`, for a caller that only asks whether the execution is new, and so does not conflict with its runs. */
 export const startIfAbsent = (...[tx, address, ...rest]: Parameters<typeof start>): Effect.Effect<boolean> => {
   expectWorker(tx.keyspace, jobTypeOf(address.workflow))
+  const existence = withWarmUp(
+    tx,
+    readExistence(tx, keyOf(tx, address, "state")),
+    () => neighbourKeys(tx, address, rest[0])
+  )
   return Effect.flatMap(
     allReads([
-      Effect.flatMapEager(readExistence(tx, keyOf(tx, address, "state")), (bytes) => requireState(address, bytes)),
+      Effect.flatMapEager(existence, (bytes) => requireState(address, bytes)),
       Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
     ]),
     ([stored]) => stored ? Effect.succeed(false) : Effect.map(start(tx, address, ...rest), ({ started }) => started)

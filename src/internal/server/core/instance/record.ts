@@ -39,7 +39,7 @@ import {
 import { replicateWrites } from "../../storage/stateReplica.ts"
 import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
 import type { HandlerInvoker } from "../handlers/purity.ts"
-import { catalogKey } from "../steps/reads.ts"
+import { catalogKey, eventLogReads } from "../steps/reads.ts"
 import { type ServerInstance, UnreadableState } from "./instance.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
 
@@ -65,6 +65,7 @@ export const likelyStateReads = (server: ServerInstance, tx: Attempt): ReadonlyA
 /**
  * Returns the reads of a split state's first rows, and of a load failure that may be recorded. A server that is not cached
  * may be new, and then needs the catalog of indexes. On a sharded store, that key is read only once the server has proved new.
+ * A cached server was used recently, so the store probably still has its event log in memory.
  */
 export const storedStateReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> => {
   const { cache: { record: cached }, definition, keys } = server
@@ -73,6 +74,7 @@ export const storedStateReads = (server: ServerInstance, tx: Attempt): ReadonlyA
   return [
     ...isSplit ? [firstStateRows(keys)] : [],
     ...readsCatalog ? [catalogKey(keys)] : [],
+    ...cached === undefined ? eventLogReads(tx, definition, keys) : [],
     ...mustCheckLoadFailure(server) ? [loadFailureKey(keys)] : []
   ]
 }

@@ -34,6 +34,7 @@ import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { withWarmUp } from "../../../store/transaction/reads/warmUp.ts"
 import { type CompiledIndex, type IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../../definition/indexes.ts"
 import * as Header from "../../storage/header.ts"
 import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
@@ -227,8 +228,7 @@ export class IndexWriter {
       return Effect.succeed({ index })
     }
     const known = written ?? (this.indexes === undefined ? NO_KEYS : undefined)
-    // The keys of an indexed server change only together with its header.
-    const read = known === undefined ? this.#entries(index.id).read({ snapshot: isIndexed }) : Effect.succeed(known)
+    const read = known === undefined ? this.#readStored(index, before, computed.success) : Effect.succeed(known)
     return Effect.flatMapEager(read, (stored): Effect.Effect<Plan> => {
       const next = new Map(keys.map((key) => [key, stored.get(key) ?? 0]))
       const plan = { index, change: { stored, next } }
@@ -239,6 +239,24 @@ export class IndexWriter {
       for (const key of inserted) next.set(key, 0)
       const checks = allReads([this.#checkInsertions(index, inserted), this.#rank(index, kept, stored, next)])
       return Effect.mapEager(checks, ([error, ranked]) => ({ ...plan, ...ranked, error }))
+    })
+  }
+
+  /** Reads the keys that have entries. The entries that will probably change are read too, unless a uniqueness check does. */
+  #readStored(
+    index: CompiledIndex,
+    before: ReadonlySet<Storage.PackedKey> | undefined,
+    next: ReadonlySet<Storage.PackedKey>
+  ): Effect.Effect<Storage.RankedKeys> {
+    const entries = this.#entries(index.id)
+    // The keys of an indexed server change only together with its header.
+    const read = entries.read({ snapshot: this.#isIndexed(index.id) })
+    // After an earlier update in this transaction, the read waits for no round trip that others could share.
+    if (this.#tx.hasSet(this.#server.keys.header)) return read
+    return withWarmUp(this.#tx, read, () => {
+      const removed = [...before ?? []].filter((key) => !next.has(key))
+      const added = index.unique ? [] : [...next].filter((key) => !before?.has(key))
+      return [...removed, ...added].map((key) => entries.entryKey(key))
     })
   }
 
