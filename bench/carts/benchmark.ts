@@ -5,24 +5,33 @@ import { newSqliteUrl } from "../support/sql.ts"
 import { CALLERS, CARTS, REPLICAS } from "./cart.ts"
 import { startRestate } from "./restateServer.ts"
 
-const start = (file: string, processes: number, settings: object) => (environment: Environment) =>
-  startProcesses(environment, import.meta.resolve(file), { ...settings, callers: CALLERS / processes }, processes)
+const start = (file: string, processes: number, settings: object, callers = CALLERS) => (environment: Environment) =>
+  startProcesses(environment, import.meta.resolve(file), { ...settings, callers: callers / processes }, processes)
 
-const contenders = (carts: number): Array<Contender> => [
-  { ...EFFECT_DGEN, start: start("./effectDgen.ts", REPLICAS, { carts }) },
-  { id: "sql", title: "SQL", start: start("./sql.ts", REPLICAS, { carts, isPrepared: false }) },
-  { id: "prepared", title: "SQL, prepared", start: start("./sql.ts", REPLICAS, { carts, isPrepared: true }) },
-  {
-    id: "restate",
-    title: "Restate",
-    start: async (environment) =>
-      start("./restate.ts", 1, { carts, sockets: await startRestate(environment) })(environment)
-  },
-  { id: "cluster", title: "Effect Cluster", start: start("./cluster.ts", 1, { carts }) }
-]
+const contenders = (carts: number, callers = CALLERS): Array<Contender> => {
+  const replicated = (file: string, settings: object = {}) =>
+    start(file, Math.min(REPLICAS, callers), { ...settings, carts }, callers)
+  return [
+    { ...EFFECT_DGEN, start: replicated("./effectDgen.ts") },
+    { id: "sql", title: "SQL", start: replicated("./sql.ts", { isPrepared: false }) },
+    { id: "prepared", title: "SQL, prepared", start: replicated("./sql.ts", { isPrepared: true }) },
+    { id: "procedure", title: "Stored procedure", start: replicated("./procedure.ts") },
+    {
+      id: "restate",
+      title: "Restate",
+      start: async (environment) => {
+        const settings = { carts, sockets: await startRestate(environment) }
+        return start("./restate.ts", 1, settings, callers)({ ...environment, postmaster: undefined })
+      }
+    },
+    { id: "cluster", title: "Effect Cluster", start: start("./cluster.ts", 1, { carts }, callers) }
+  ]
+}
+
+const isOursOrFastSql = ({ id }: Contender) => [EFFECT_DGEN.id, "prepared", "procedure"].includes(id)
 
 export const carts: Benchmark = {
-  about: "Shopping carts, beside SQL, Restate and Effect Cluster",
+  about: "Shopping carts, beside SQL, a stored procedure, Restate and Effect Cluster",
   packages: ["@restatedev/restate-server"],
   cases: [
     { id: "many", title: "10,000 carts", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(CARTS) },
@@ -31,12 +40,22 @@ export const carts: Benchmark = {
       title: "One hot cart",
       warmUpSeconds: WARM_UP_SECONDS,
       contenders: contenders(1).filter(({ id }) => id !== "sql")
+    },
+    {
+      id: "one",
+      title: "10,000 carts, one caller",
+      warmUpSeconds: WARM_UP_SECONDS,
+      contenders: contenders(CARTS, 1).filter(isOursOrFastSql)
     }
   ]
 }
 
 const startOnSqlite = (file: string, settings: object = {}) => (environment: Environment) =>
-  start(file, 1, { ...settings, carts: CARTS })({ ...environment, url: newSqliteUrl(environment.folder) })
+  start(file, 1, { ...settings, carts: CARTS })({
+    ...environment,
+    url: newSqliteUrl(environment.folder),
+    postmaster: undefined
+  })
 
 export const sqlite: Benchmark = {
   about: "The carts on SQLite, beside node:sqlite",
@@ -61,6 +80,6 @@ export const delayed: Benchmark = {
     id: "many",
     title: "10,000 carts with delays of 1 ms",
     warmUpSeconds: WARM_UP_SECONDS,
-    contenders: contenders(CARTS).filter(({ id }) => id === EFFECT_DGEN.id || id === "prepared")
+    contenders: contenders(CARTS).filter(isOursOrFastSql)
   }]
 }

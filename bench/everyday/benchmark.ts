@@ -2,6 +2,7 @@
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { type Benchmark, type Case, EFFECT_DGEN, type Environment, type Round } from "../support/benchmark.ts"
+import { startDatabaseCosts } from "../support/databaseCosts.ts"
 import type { Tally } from "../support/load.ts"
 import { startProcesses } from "../support/processes.ts"
 import { sum } from "../support/statistics.ts"
@@ -27,7 +28,7 @@ export interface Requests {
   readonly writes: number
 }
 
-/** `rate` is that of the transfers, which SQL makes too. */
+/** `rate` and the database's costs are those of the transfers, which SQL makes too. */
 export interface EverydayRound extends Round {
   /** The requests are those of one operation. */
   readonly operations?: Record<Operation, Requests & Round>
@@ -43,6 +44,7 @@ const startEffectDgen = async (environment: Environment, hosts: number) => {
 
   const measureOne = async (operation: string, seconds: number): Promise<Requests & Round> => {
     await takeRequests()
+    const endDatabaseCosts = await startDatabaseCosts(environment)
     const tallies = await runAll<Tally>("runOperation", { operation, seconds }, seconds)
     const requests = await takeRequests()
     const completed = sum(tallies.map((tally) => tally.completed))
@@ -52,21 +54,23 @@ const startEffectDgen = async (environment: Environment, hosts: number) => {
       failures: sum(tallies.map((tally) => tally.failures)),
       attempts: mean("attempts"),
       reads: mean("reads"),
-      writes: mean("writes")
+      writes: mean("writes"),
+      ...await endDatabaseCosts(completed)
     }
   }
 
   const measure = async (seconds: number): Promise<EverydayRound> => {
     const operations: Record<string, Requests & Round> = {}
     for (const operation of Object.keys(OPERATIONS)) operations[operation] = await measureOne(operation, seconds)
-    return { rate: operations.transfer!.rate, failures: operations.transfer!.failures, operations }
+    const { databaseMicros, failures, rate, walBytes } = operations.transfer!
+    return { rate, failures, databaseMicros, walBytes, operations }
   }
 
   return { warmUp: (seconds: number) => measure(seconds / Object.keys(OPERATIONS).length), measure, verify }
 }
 
-const startSql = async (environment: Environment, processes: number) => {
-  const running = await startProcesses(environment, import.meta.resolve("./sql.ts"), { processes }, processes)
+const startSql = async (environment: Environment, settings: { processes: number; isProcedure: boolean }) => {
+  const running = await startProcesses(environment, import.meta.resolve("./sql.ts"), settings, settings.processes)
   // It has only one operation to warm up.
   return { ...running, warmUp: (seconds: number) => running.warmUp(seconds / 2) }
 }
@@ -78,7 +82,16 @@ const makeCase = (id: string, title: string, processes: number): Case => ({
   warmUpSeconds: 54,
   contenders: [
     { ...EFFECT_DGEN, start: (environment) => startEffectDgen(environment, processes) },
-    { id: "prepared", title: "SQL, prepared", start: (environment) => startSql(environment, processes) }
+    {
+      id: "prepared",
+      title: "SQL, prepared",
+      start: (environment) => startSql(environment, { processes, isProcedure: false })
+    },
+    {
+      id: "procedure",
+      title: "Stored procedure",
+      start: (environment) => startSql(environment, { processes, isProcedure: true })
+    }
   ]
 })
 

@@ -22,7 +22,7 @@ const describeFoundationDb = (): string => {
 
 const withCluster = async (environment: Environment): Promise<Environment> => {
   const { clusterFile } = environment.cleanUp.adopt(await startCluster(), ({ stop }) => stop())
-  return { ...environment, url: `foundationdb:${clusterFile}` }
+  return { ...environment, postmaster: undefined, url: `foundationdb:${clusterFile}` }
 }
 
 const makeCase = (id: string, title: string, file: string, settings: object): Case => {

@@ -2,11 +2,11 @@
  * What processes without work cost in a minute. All deployments idle at the same time. Each has a temporary PostgreSQL
  * server of its own, because the WAL and the transaction ids belong to a whole server.
  */
-import * as fs from "node:fs"
-import * as path from "node:path"
 import { setTimeout as sleep } from "node:timers/promises"
 import { startServer } from "../../test/backend/postgres/throwawayServer.ts"
 import { type Benchmark, type Contender, EFFECT_DGEN, type Environment, type Round } from "../support/benchmark.ts"
+import { readCpuMillis } from "../support/databaseCosts.ts"
+import { readPostmaster } from "../support/postgres.ts"
 import { startProcesses } from "../support/processes.ts"
 import { queryOnce } from "../support/sql.ts"
 import { sum } from "../support/statistics.ts"
@@ -39,21 +39,11 @@ const COUNTERS = `SELECT
   (pg_current_wal_insert_lsn() - '0/0')::float8 AS "walBytes",
   ARRAY(SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()) AS pids`
 
-const TICK_MILLIS = 10
-
-/** Returns the CPU time of a Linux process and of its ended children. An ended process counts in its parent. */
-const readCpuMillis = (pid: number): number => {
-  const file = `/proc/${pid}/stat`
-  if (!fs.existsSync(file)) return 0
-  // These fields are utime, stime, cutime and cstime.
-  return TICK_MILLIS * sum(fs.readFileSync(file, "utf8").split(" ").slice(13, 17).map(Number))
-}
-
 const startDeployment = async (environment: Environment, deployment: Deployment) => {
   const server = await startServer(SETTINGS, environment.folder)
   environment.cleanUp.defer(server.stop)
   const { url } = server
-  const postmaster = parseInt(fs.readFileSync(path.join(server.folder, "data", "postmaster.pid"), "utf8"))
+  const postmaster = readPostmaster(server)
   const module = import.meta.resolve("./effectDgen.ts")
   const { runAll, verify } = await startProcesses({ ...environment, url }, module, deployment, deployment.processes)
   await runAll("callOnce", undefined, 0)

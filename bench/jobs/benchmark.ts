@@ -22,7 +22,10 @@ const contenders = (load: Load): Array<Contender> => [
     title: "BullMQ, Redis",
     describeProgram: describeRedis,
     start: async (environment, processes) =>
-      start("./bullMq.ts", { ...load, port: await startRedis(environment) })(environment, processes)
+      start("./bullMq.ts", { ...load, port: await startRedis(environment) })(
+        { ...environment, postmaster: undefined },
+        processes
+      )
   }
 ]
 

@@ -1,7 +1,7 @@
-/** Draws the README's chart, with a panel for each case. It has its own background, so it is legible on any page. */
+/** Draws the README's chart, with a line of two panels for each case. It has its own background, so it is legible on any page. */
 import type { CaseResult, Row } from "../support/benchmark.ts"
 import { formatNumber, median } from "../support/statistics.ts"
-import { compare, formatRatio, isOurs, ratesOf } from "./comparison.ts"
+import { compare, compareCosts, costsOf, formatRatio, isOurs, ratesOf } from "./comparison.ts"
 
 const WIDTH = 860
 const MARGIN = 24
@@ -28,61 +28,87 @@ const SYMBOLS = { faster: "▲", level: "●", slower: "▼" }
 const text = (x: number, y: number, classes: string, content: string) =>
   `<text x="${x}" y="${y}" class="${classes}">${content}</text>`
 
-const drawRow = (row: Row, y: number, highestRate: number, verdict: string): Array<string> => {
-  const font = isOurs(row) ? "strong" : "muted"
-  const label = text(0, y + 12, font, row.contender)
-  if (row.error !== undefined) return [label, text(LABEL_WIDTH, y + 12, "muted", "The run failed")]
-  const rates = ratesOf(row)
-  const widthOf = (rate: number) => Math.ceil(BAR_WIDTH * rate / highestRate)
-  const [from, to] = [LABEL_WIDTH + widthOf(Math.min(...rates)), LABEL_WIDTH + widthOf(Math.max(...rates))]
-  const fill = isOurs(row) ? verdict : "other"
-  return [
-    label,
-    `<rect x="${LABEL_WIDTH}" y="${y}" width="${widthOf(median(rates))}" height="15" rx="2" class="${fill}"/>`,
-    `<path d="M${from} ${y + 7.5}H${to}" class="range"/>`,
-    text(to + 6, y + 12, font, formatNumber(median(rates)))
-  ]
+/** What one panel shows. `verdict` gives the colour of effect-dgen's bar and of the badge. */
+interface Panel {
+  readonly heading: string
+  readonly badge: string
+  readonly verdict: keyof typeof SYMBOLS
+  readonly valuesOf: (row: Row) => ReadonlyArray<number>
 }
 
-const drawPanel = (result: CaseResult, x: number, y: number): Array<string> => {
+const ratePanel = (result: CaseResult): Panel => {
   const [best] = compare(result)
   const verdict = best?.verdict ?? "level"
   const badge = best === undefined ? "" : `${SYMBOLS[verdict]} ${verdict}, ${formatRatio(best.ratio)}`
-  const highestRate = Math.max(...result.rows.flatMap(ratesOf))
+  return { heading: result.title, badge, verdict, valuesOf: ratesOf }
+}
+
+const cpuPanel = (result: CaseResult): Panel => {
+  const valuesOf = (row: Row) => costsOf(row, "databaseMicros")
+  const heading = "Database CPU per operation, µs"
+  const [best] = compareCosts(result, "databaseMicros")
+  if (best === undefined) return { heading, badge: "", verdict: "level", valuesOf }
+  const word = { faster: "less", level: "level", slower: "more" }[best.verdict]
+  return {
+    heading,
+    badge: `${SYMBOLS[best.verdict]} ${word}, ${formatRatio(best.ratio)}`,
+    verdict: best.verdict,
+    valuesOf
+  }
+}
+
+const drawRow = (row: Row, y: number, highest: number, { valuesOf, verdict }: Panel): Array<string> => {
+  const font = isOurs(row) ? "strong" : "muted"
+  const label = text(0, y + 12, font, row.contender)
+  if (row.error !== undefined) return [label, text(LABEL_WIDTH, y + 12, "muted", "The run failed")]
+  const values = valuesOf(row)
+  if (values.length === 0) return [label, text(LABEL_WIDTH, y + 12, "muted", "Not measured")]
+  const widthOf = (value: number) => Math.ceil(BAR_WIDTH * value / highest)
+  const [from, to] = [LABEL_WIDTH + widthOf(Math.min(...values)), LABEL_WIDTH + widthOf(Math.max(...values))]
+  const fill = isOurs(row) ? verdict : "other"
+  return [
+    label,
+    `<rect x="${LABEL_WIDTH}" y="${y}" width="${widthOf(median(values))}" height="15" rx="2" class="${fill}"/>`,
+    `<path d="M${from} ${y + 7.5}H${to}" class="range"/>`,
+    text(to + 6, y + 12, font, formatNumber(median(values)))
+  ]
+}
+
+const drawPanel = (rows: ReadonlyArray<Row>, panel: Panel, x: number, y: number): Array<string> => {
+  const highest = Math.max(...rows.flatMap(panel.valuesOf))
   return [
     `<g transform="translate(${x} ${y})">`,
     `<path d="M0 0.5H${PANEL_WIDTH}" class="rule"/>`,
-    text(0, 24, "heading", result.title),
-    text(PANEL_WIDTH, 24, `heading end ${verdict}`, badge),
-    ...result.rows.flatMap((row, index) => drawRow(row, HEADING_HEIGHT + index * ROW_HEIGHT, highestRate, verdict)),
+    text(0, 24, "heading", panel.heading),
+    text(PANEL_WIDTH, 24, `heading end ${panel.verdict}`, panel.badge),
+    ...rows.flatMap((row, index) => drawRow(row, HEADING_HEIGHT + index * ROW_HEIGHT, highest, panel)),
     "</g>"
   ]
 }
 
-/** Each line has two cases, and a panel for each. */
-export const drawChart = (
-  lines: ReadonlyArray<ReadonlyArray<CaseResult>>,
-  footnotes: ReadonlyArray<string>
-): string => {
+export const drawChart = (cases: ReadonlyArray<CaseResult>, footnotes: ReadonlyArray<string>): string => {
   const parts = [
-    text(MARGIN, 36, "title", "Durable operations per second"),
+    text(MARGIN, 36, "title", "Durable operations per second, and what each costs PostgreSQL"),
     text(
       MARGIN,
       56,
       "muted",
-      "Each verdict compares effect-dgen with the fastest alternative. Bars show the median, and lines the range."
+      "Each verdict compares effect-dgen with the best alternative of its panel. Bars show the median, and lines the range."
     )
   ]
   let y = 72
-  for (const cases of lines) {
-    parts.push(...drawPanel(cases[0]!, MARGIN, y), ...drawPanel(cases[1]!, WIDTH - MARGIN - PANEL_WIDTH, y))
-    y += HEADING_HEIGHT + ROW_HEIGHT * Math.max(...cases.map(({ rows }) => rows.length)) + 10
+  for (const result of cases) {
+    parts.push(
+      ...drawPanel(result.rows, ratePanel(result), MARGIN, y),
+      ...drawPanel(result.rows, cpuPanel(result), WIDTH - MARGIN - PANEL_WIDTH, y)
+    )
+    y += HEADING_HEIGHT + ROW_HEIGHT * result.rows.length + 10
   }
   parts.push(...footnotes.map((footnote, line) => text(MARGIN, y + 12 + 18 * line, "muted", footnote)))
   const height = y + 18 * footnotes.length + 14
   return [
     `<svg xmlns="http://www.w3.org/2000/svg" width="${WIDTH}" height="${height}" viewBox="0 0 ${WIDTH} ${height}" role="img">`,
-    "<title>Operations per second of effect-dgen and its alternatives</title>",
+    "<title>Operations per second and database CPU time of effect-dgen and its alternatives</title>",
     `<style>${STYLE}</style>`,
     `<rect x="0.5" y="0.5" width="${WIDTH - 1}" height="${height - 1}" rx="8" class="card"/>`,
     ...parts,

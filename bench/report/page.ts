@@ -6,14 +6,13 @@ import { LOADS, type OverloadRound } from "../overload/benchmark.ts"
 import type { ScaleResults } from "../scale/benchmark.ts"
 import { type Results, WARM_UP_SECONDS } from "../support/benchmark.ts"
 import { drawChart } from "./chart.ts"
-import { compare, formatRatio } from "./comparison.ts"
+import { compare, compareCosts, COSTS, formatRatio } from "./comparison.ts"
 import { drawScale, scaleTable } from "./scale.ts"
 import { TABLES } from "./tables.ts"
 
 const root = path.join(import.meta.dirname, "../..")
 const PAGE = "docs/reference/benchmarks.md"
-/** The benchmarks in each line of the chart. */
-const CHART_LINES = [["carts"], ["jobs", "bulkJobs"], ["workflows"], ["tpcb"]]
+const CHARTED = ["carts", "jobs", "bulkJobs", "workflows", "tpcb"]
 const SECTION = /(<!-- generated: (\w+) -->)[^]*?(<!-- end -->)/g
 
 const read = (file: string) => fs.readFileSync(path.join(root, file), "utf8").replaceAll("\r\n", "\n")
@@ -59,9 +58,14 @@ const listConditions = (names: ReadonlyArray<string>, load: typeof loadResults):
 
 const listLosses = (all: ReadonlyArray<Results>): string =>
   all.flatMap(({ cases }) => cases).flatMap((result) => {
-    const losses = compare(result).filter(({ ratio }) => ratio < 1)
-    const shares = losses.map(({ ratio, rival }) => `${formatRatio(ratio)} the rate of ${rival}`)
-    return losses.length === 0 ? [] : [`- **${result.title}:** ${shares.join("; ")}`]
+    const describe = (noun: string, losses: ReadonlyArray<{ ratio: number; rival: string }>) =>
+      losses.map(({ ratio, rival }) => `${formatRatio(ratio)} ${noun} of ${rival}`).join("; ")
+    const lines = [
+      describe("the rate", compare(result).filter(({ ratio }) => ratio < 1)),
+      ...COSTS.map(({ field, noun }) => describe(noun, compareCosts(result, field).filter(({ ratio }) => ratio > 1)))
+    ].filter((line) => line !== "")
+    if (lines.length <= 1) return lines.map((line) => `- **${result.title}:** ${line}`)
+    return [`- **${result.title}:**`, ...lines.map((line) => `  - ${line}`)]
   }).join("\n")
 
 const drawOverload = ({ eachSecond }: OverloadRound): string =>
@@ -86,7 +90,7 @@ const drawOverload = ({ eachSecond }: OverloadRound): string =>
 export const renderFiles = (load = loadResults): Record<string, string> => {
   const published = Object.keys(TABLES).filter(isPublished)
   const casesWithRivals = (name: string) => load(name).cases.filter(({ rows }) => rows.length > 1)
-  const footnotes = groupByRun(CHART_LINES.flat(), load).map(({ description }) => description)
+  const footnotes = groupByRun(CHARTED, load).map(({ description }) => description)
   const scale: ScaleResults = JSON.parse(read("bench/results/scale.json"))
   const sections: Record<string, string> = {
     conditions: listConditions(published, load),
@@ -99,7 +103,7 @@ export const renderFiles = (load = loadResults): Record<string, string> => {
   const files: Record<string, string> = {
     [PAGE]: read(PAGE).replace(SECTION, (_, begin, name, end) => `${begin}\n\n${sections[name]}\n\n${end}`),
     "docs/images/scale.svg": drawScale(scale),
-    "docs/images/benchmark.svg": drawChart(CHART_LINES.map((names) => names.flatMap(casesWithRivals)), footnotes)
+    "docs/images/benchmark.svg": drawChart(CHARTED.flatMap(casesWithRivals), footnotes)
   }
   const spike = load("overload").cases[0]!.rows[0]!.rounds.at(-1)
   if (spike !== undefined) files["docs/images/overload.svg"] = drawOverload(spike)

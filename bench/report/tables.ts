@@ -11,7 +11,7 @@ import type { SteadyRound } from "../steadyState/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
 import { formatNumber, median, sum } from "../support/statistics.ts"
 import type { TenantsRound } from "../tenants/benchmark.ts"
-import { compare, formatRatio, isOurs, ratesOf } from "./comparison.ts"
+import { compare, COSTS, costsOf, formatRatio, isOurs, ratesOf } from "./comparison.ts"
 
 export const table = (header: ReadonlyArray<string>, lines: ReadonlyArray<ReadonlyArray<string>>): string =>
   [header, header.map((_, column) => column === 0 ? "---" : "---:"), ...lines]
@@ -32,21 +32,33 @@ const withProblems = (label: string, { error, rounds }: Row): string => {
   return failures === 0 ? label : `${label} (failed calls: ${failures})`
 }
 
+/** Returns the costs that any of the rows has. */
+const costsIn = (rows: ReadonlyArray<Row>) =>
+  COSTS.filter(({ field }) => rows.some((row) => costsOf(row, field).length > 0))
+
 export const rateTables = ({ cases }: Results): string =>
   cases.map((result) => {
     const hasLatency = result.rows.every((row) => row.rounds.every((round) => round.p99Millis !== undefined))
     const hasRivals = result.rows.length > 1
+    const costs = costsIn(result.rows)
     const lines = result.rows.map((row) => {
       const comparison = compare(result).find(({ rival }) => rival === row.contender)
       return [
         withProblems(row.contender, row),
         spread(ratesOf(row)),
         ...hasLatency ? [spread(row.rounds.map((round) => round.p99Millis))] : [],
-        ...hasRivals ? [comparison === undefined ? "" : `${comparison.verdict}, ${formatRatio(comparison.ratio)}`] : []
+        ...hasRivals ? [comparison === undefined ? "" : `${comparison.verdict}, ${formatRatio(comparison.ratio)}`] : [],
+        ...costs.map(({ field }) => spread(costsOf(row, field)))
       ]
     })
     return table(
-      [result.title, "Per second", ...hasLatency ? ["p99, ms"] : [], ...hasRivals ? ["effect-dgen is"] : []],
+      [
+        result.title,
+        "Per second",
+        ...hasLatency ? ["p99, ms"] : [],
+        ...hasRivals ? ["effect-dgen is"] : [],
+        ...costs.map(({ heading }) => heading)
+      ],
       lines
     )
   }).join("\n\n")
@@ -66,20 +78,25 @@ const steadyTables = (results: Results<SteadyRound>): string => {
 /** The cases are those with one and with two processes. */
 const everydayTable = ({ cases }: Results<EverydayRound>): string => {
   const requests = ["attempts", "reads", "writes"] as const
-  const toLine = (title: string, rows: ReadonlyArray<Row<any>>, hasRequests: boolean) => [
+  const costs = costsIn(cases.flatMap(({ rows }) => rows))
+  const medians = (rows: ReadonlyArray<Row<any>>, name: string, format: (value: number) => string) =>
+    rows.some(({ rounds }) => rounds[0]?.[name] === undefined)
+      ? "–"
+      : rows.map(({ rounds }) => format(median(rounds.map((round) => round[name])))).join("; ")
+  const toLine = (title: string, rows: ReadonlyArray<Row<any>>) => [
     rows.reduce(withProblems, title),
     ...rows.map((row) => spread(ratesOf(row))),
-    ...requests.map((name) =>
-      hasRequests ? rows.map(({ rounds }) => median(rounds.map((round) => round[name])).toFixed(1)).join(", ") : "–"
-    )
+    ...requests.map((name) => medians(rows, name, (value) => value.toFixed(1))),
+    ...costs.map(({ field }) => medians(rows, field, formatNumber))
   ]
-  const [ours, sql] = [isOurs, (row: Row) => !isOurs(row)].map((test) => cases.flatMap(({ rows }) => rows.filter(test)))
+  const all = cases.flatMap(({ rows }) => rows)
+  const rivals = Map.groupBy(all.filter((row) => !isOurs(row)), (row) => row.contender)
   const rowsOf = (operation: Operation) =>
-    ours!.map((row) => ({ ...row, rounds: row.rounds.map((round) => round.operations![operation]) }))
+    all.filter(isOurs).map((row) => ({ ...row, rounds: row.rounds.map((round) => round.operations![operation]) }))
   const rateTitles = cases.map(({ title }) => `Per second, ${title.split(", ")[1]}`)
-  return table(["Operation", ...rateTitles, "Attempts", "Reads", "Writes"], [
-    ...Object.entries(OPERATIONS).map(([operation, title]) => toLine(title, rowsOf(operation as Operation), true)),
-    toLine("Transfer in prepared SQL", sql!, false)
+  return table(["Operation", ...rateTitles, "Attempts", "Reads", "Writes", ...costs.map(({ heading }) => heading)], [
+    ...Object.entries(OPERATIONS).map(([operation, title]) => toLine(title, rowsOf(operation as Operation))),
+    ...[...rivals].map(([contender, rows]) => toLine(`Transfer: ${contender}`, rows))
   ])
 }
 
@@ -246,6 +263,7 @@ export const TABLES = {
   jobs: rateTables,
   bulkJobs: rateTables,
   workflows: rateTables,
+  delayedWorkflows: rateTables,
   tpcb: rateTables,
   idle: idleTable,
   tenants: tenantsTable,

@@ -8,6 +8,10 @@ export interface Round {
   readonly p99Millis?: number | undefined
   /** The CPU time of the whole machine for one operation. */
   readonly cpuMicros?: number | undefined
+  /** The CPU time of all of PostgreSQL's processes for one operation. */
+  readonly databaseMicros?: number | undefined
+  /** The bytes that PostgreSQL has added to its write-ahead log for one operation. */
+  readonly walBytes?: number | undefined
   /** The writes that were sent to the store for one operation. */
   readonly writes?: number | undefined
 }
@@ -23,6 +27,8 @@ export interface Running {
 export interface Environment {
   /** An empty PostgreSQL database. */
   readonly url: string
+  /** The id of the main process of that database's server, if it is a temporary one and the contender's store. */
+  readonly postmaster: number | undefined
   /** A temporary folder on the measured disk. */
   readonly folder: string
   /** The environment variables that slow down the disk of a system with its own storage. */

@@ -14,7 +14,7 @@ import { overload } from "../overload/benchmark.ts"
 import { steadyState } from "../steadyState/benchmark.ts"
 import { tenants } from "../tenants/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
-import { workflows } from "../workflows/benchmark.ts"
+import { delayedWorkflows, workflows } from "../workflows/benchmark.ts"
 import { type Benchmark, WARM_UP_SECONDS } from "./benchmark.ts"
 
 export const BENCHMARKS: Record<string, Benchmark> = {
@@ -28,6 +28,7 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   jobs,
   bulkJobs,
   workflows,
+  delayedWorkflows,
   tpcb,
   idle,
   tenants,
@@ -102,8 +103,9 @@ export const parseRun = (names: ReadonlyArray<string>, args: Array<string>) => {
   if (options.url !== undefined && options.slowSyncMillis + options.delayMillis > 0) {
     throw new Error("--slow-sync and --delay need the temporary server, so leave out --url")
   }
-  if (options.url !== undefined && names.includes("delayed")) {
-    throw new Error("delayed needs the temporary server, so leave out --url, or name the other benchmarks")
+  const withDelay = names.find((name) => BENCHMARKS[name]!.fixedOptions?.delayMillis !== undefined)
+  if (options.url !== undefined && withDelay !== undefined) {
+    throw new Error(`${withDelay} needs the temporary server, so leave out --url, or name the other benchmarks`)
   }
   if (values.publish && (values.case ?? values.only) !== undefined) {
     throw new Error("--publish needs every row of a benchmark, so leave out --case and --only")

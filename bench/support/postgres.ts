@@ -24,6 +24,9 @@ export interface Postgres {
 /** Durability has its defaults. The WAL is large, so that no contender pays for the checkpoint of another's writes. */
 const SETTINGS = ["max_connections=300", "shared_buffers=1GB", "max_wal_size=8GB"]
 
+export const readPostmaster = (server: { readonly folder: string }): number =>
+  parseInt(fs.readFileSync(path.join(server.folder, "data", "postmaster.pid"), "utf8"))
+
 export const openPostgres = async ({ delayMillis, slowSyncMillis, url }: ServerOptions): Promise<Postgres> => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-bench-"))
   fs.chmodSync(folder, 0o755)
@@ -44,7 +47,8 @@ export const openPostgres = async ({ delayMillis, slowSyncMillis, url }: ServerO
       const name = `bench_${randomBytes(6).toString("hex")}`
       await queryOnce(server.href, `CREATE DATABASE ${name}`)
       cleanUp.defer(() => queryOnce(server.href, `DROP DATABASE ${name} WITH (FORCE)`))
-      return { url: Object.assign(new URL(server), { pathname: name }).href, folder, variables, cleanUp }
+      const url = Object.assign(new URL(server), { pathname: name }).href
+      return { url, postmaster: temporary && readPostmaster(temporary), folder, variables, cleanUp }
     }
   }
 }

@@ -3,6 +3,7 @@ import { type ChildProcess, fork } from "node:child_process"
 import { once } from "node:events"
 import * as os from "node:os"
 import type { Environment, Running } from "./benchmark.ts"
+import { startDatabaseCosts } from "./databaseCosts.ts"
 import type { Tally } from "./load.ts"
 import { percentile, sum } from "./statistics.ts"
 
@@ -60,6 +61,7 @@ export const startProcesses = async (environment: Environment, module: string, s
   }
 
   const measure: Running["measure"] = async (seconds) => {
+    const endDatabaseCosts = await startDatabaseCosts(environment)
     const busyBefore = busyMillis()
     const tallies = await runAll<Tally>("run", seconds, seconds)
     const completed = sum(tallies.map((tally) => tally.completed))
@@ -70,7 +72,8 @@ export const startProcesses = async (environment: Environment, module: string, s
       rate: completed / Math.max(...tallies.map((tally) => tally.seconds)),
       failures: sum(tallies.map((tally) => tally.failures)),
       cpuMicros: 1_000 * (busyMillis() - busyBefore) / completed,
-      p99Millis: percentile(tallies.flatMap((tally) => tally.latencies), 0.99)
+      p99Millis: percentile(tallies.flatMap((tally) => tally.latencies), 0.99),
+      ...await endDatabaseCosts(completed)
     }
   }
 

@@ -17,7 +17,7 @@ const contenders = (branches: number): Array<Contender> => [
         REPLICAS
       )
   },
-  { id: "pgbench", title: "pgbench", start: ({ url }) => startPgbench(url, branches, CALLERS) }
+  { id: "pgbench", title: "pgbench", start: (environment) => startPgbench(environment, branches, CALLERS) }
 ]
 
 export const tpcb: Benchmark = {

@@ -17,3 +17,15 @@ export const workflows: Benchmark = {
     { id: "one", title: "Workflows, one caller", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(1) }
   ]
 }
+
+export const delayedWorkflows: Benchmark = {
+  about: "One caller's workflows beside DBOS, always with --delay 1",
+  packages: workflows.packages,
+  fixedOptions: { slowSyncMillis: 0, delayMillis: 1 },
+  cases: [{
+    id: "one",
+    title: "Workflows, one caller, with a delay of 1 ms",
+    warmUpSeconds: WARM_UP_SECONDS,
+    contenders: contenders(1)
+  }]
+}

@@ -69,6 +69,26 @@ it("the patch that switches a fast path or an adaptive rule off still applies to
   }
 })
 
+it("the page lists a higher cost for the database as a loss, and the chart shows its CPU time beside the rate", () => {
+  const row = (contender: string, rate: number, costs?: { databaseMicros: number; walBytes: number }) => ({
+    contender,
+    rounds: [{ rate, failures: 0, ...costs }]
+  })
+  const rows = [
+    row("effect-dgen", 100, { databaseMicros: 300, walBytes: 900 }),
+    row("lean", 200, { databaseMicros: 200, walBytes: 300 }),
+    row("heavy", 50, { databaseMicros: 600, walBytes: 1_800 }),
+    row("elsewhere", 50)
+  ]
+  const cases = [{ title: "Case", warmUpSeconds: 25, rows }]
+  const files = renderFiles((name) => ({ ...loadResults(name), ...name === "carts" && { cases } }))
+  const page = files["docs/reference/benchmarks.md"]!
+  const losses = ["0.50× the rate of lean", "1.50× the database CPU of lean", "3.0× the WAL of lean"]
+  assert.include(page, `- **Case:**\n${losses.map((loss) => `  - ${loss}\n`).join("")}- `)
+  assert.include(page, "| heavy | 50 | faster, 2.0× | 600 | 1,800 |\n| elsewhere | 50 | faster, 2.0× | – | – |")
+  assert.include(files["docs/images/benchmark.svg"], ">▼ more, 1.50×<")
+})
+
 it("a comparison begins with the fastest rival, and claims no win over an overlapping range or a failed run", () => {
   const row = (contender: string, ...rates: Array<number>) => ({
     contender,
