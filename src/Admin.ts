@@ -7,7 +7,8 @@
  * and its tuid: `Admin.servers.get("Cart", ["ada"])`.
  *
  * **Transactions.** Run an operation that requires `Transaction` with `Tenant.transact`. Queries use bounded snapshot
- * reads, so they are safe to run against a live application; only `servers.lock` can conflict. A change commits
+ * reads, so they are safe to run against a live application. Apart from `servers.lock`, they cause no conflict with the
+ * work that they show, so a write in the same transaction cannot rely on their result. A change commits
  * atomically with all related writes and takes effect immediately in running processes. Operations that require
  * `Tenant`, such as `listAll` and `requeueAll`, run their own transactions and are not atomic.
  *
@@ -160,6 +161,7 @@ export const formatSubject: (subject: Problems.Subject) => string = Problems.for
  *
  * The start of an id is looked up, and always found. For the later elements of a tuid, the search reads about 50,000 tuids
  * at most, and skips ahead where many have the same first elements. It sets `isTruncated` if tuids remain unread.
+ * If `limit` cuts off jobs, `jobLists` has the type and the prefix with which `jobs.list` finds them.
  *
  * **Example** (Finding a job)
  *
@@ -527,12 +529,12 @@ export const jobs: KeyAdmin<Tuple.Element> & {
     options?: JobAdmin.JobListOptions
   ) => Stream.Stream<UnstableShape<JobAdmin.JobRow>, LookupError | BackendError, Tenant>
 
-  /** Returns one job. Fails with `InvalidOption` if its stored row is damaged. */
+  /** Returns one job, and what it waits for if it is pending. Fails with `InvalidOption` if its stored row is damaged. */
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
     options?: ServerDetail.ReadOptions
-  ) => Effect.Effect<UnstableShape<JobAdmin.JobRow>, LookupError | JobNotFound, Transaction>
+  ) => Effect.Effect<UnstableShape<JobAdmin.JobDetail>, LookupError | JobNotFound, Transaction>
 
   /**
    * Makes a pending job due immediately, or a dead job pending, and returns its new state. The job keeps its idempotency key.
@@ -540,6 +542,7 @@ export const jobs: KeyAdmin<Tuple.Element> & {
    * - A running or finished job is requeued only if `state` names that state. It then runs once more, with a new
    *   idempotency key.
    * - A durable action that has ended moves to the end of its server's outbox.
+   * - Pauses and limits still apply. `get` says what the job waits for.
    *
    * Fails with `InvalidOption` if the job is in another state than expected, is a running durable action, or has failed with a
    * parent that is still dead. `requeueAll` leaves out the jobs with such a parent.
@@ -568,7 +571,13 @@ export const jobs: KeyAdmin<Tuple.Element> & {
     id: Tuple.Element
   ) => Effect.Effect<void, LookupError | JobNotFound, Transaction>
 
-  /** Deletes all jobs of a type, or those that match `state` and `prefix`, and returns their number. Runs its own transactions. */
+  /**
+   * Deletes all jobs of a type, or those that match `state` and `prefix`, and returns their number. Runs its own transactions.
+   * A job that is added or changes its state meanwhile can remain, so pause the tenant if none may run.
+   *
+   * For the type of a durable action, the actions that wait behind an earlier one count as pending jobs. They are deleted
+   * first, so a server receives their `onEnd` before that of the earlier action. Actions with other tags remain.
+   */
   readonly removeAll: (
     type: Tuple.Element,
     options?: JobAdmin.BulkJobOptions

@@ -134,6 +134,9 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   /**
    * Maximum number of attempts. A job is dead when its last attempt fails or loses its lease. The default is
    * `Infinity`. Use 1 for a job that must not run again after a crash.
+   *
+   * `RetryAfter` uses an attempt too, so give no small limit to a job that expects the status 429. A job that pays needs
+   * a limit, because the provider forgets its `idempotencyKey` after some time.
    */
   readonly maxAttempts?: number | undefined
   /**
@@ -326,26 +329,34 @@ export interface JobType<in out A> {
    *
    * An invalid or unknown option is an `InvalidOption` defect, and changes nothing.
    *
+   * `pausedUntil` replaces the key's pause, even a longer one that an operator has set. So a handler first reads that
+   * pause with `getLimits` in the same transaction, and only extends it.
+   *
    * **Example** (Pausing one customer after a 429)
    *
    * ```ts import.meta.vitest
-   * import { Effect, Option, Schema } from "effect"
-   * import { Jobs, Tenant } from "effect-dgen"
+   * import { DateTime, Effect, Schema } from "effect"
+   * import { Jobs, Tenant, Transaction } from "effect-dgen"
    * import { DgenTest } from "effect-dgen/testing"
    *
    * const Mails = Jobs.make("mails", { data: Schema.String })
    *
+   * const extendPause = (concurrencyKey: string) =>
+   *   Tenant.transact(Effect.gen(function*() {
+   *     const until = (yield* Transaction.currentTimeMillis) + 60_000
+   *     const { pausedUntil } = yield* Mails.getLimits(concurrencyKey)
+   *     if (pausedUntil && DateTime.toEpochMillis(pausedUntil) > until) return "kept"
+   *     yield* Mails.setLimits({ concurrencyKey, pausedUntil: until })
+   *     return "extended"
+   *   }))
+   *
    * const program = Effect.gen(function*() {
-   *   yield* Tenant.transact(Effect.all([
-   *     Mails.add(1, "Invoice", { concurrencyKey: "acme" }),
-   *     Mails.add(2, "Welcome", { concurrencyKey: "zeta" }),
-   *     Mails.setLimits({ concurrencyKey: "acme", pausedUntil: "2100-01-01T00:00:00Z" })
-   *   ]))
-   *   const jobs = yield* Effect.replicateEffect(Mails.accept({ timeout: 0 }), 2)
-   *   return jobs.map((job) => Option.getOrUndefined(job)?.data)
+   *   const pausedUntil = "2100-01-01T00:00:00Z"
+   *   yield* Tenant.transact(Mails.setLimits({ concurrencyKey: "acme", pausedUntil }))
+   *   return [yield* extendPause("acme"), yield* extendPause("zeta")]
    * })
    *
-   * await Effect.runPromise(Effect.provide(program, DgenTest.layer())) // => ["Welcome", undefined]
+   * await Effect.runPromise(Effect.provide(program, DgenTest.layer())) // => ["kept", "extended"]
    * ```
    */
   setLimits(changes: Limits.LimitChanges): Effect.Effect<void, never, Transaction>
@@ -393,7 +404,8 @@ export interface JobType<in out A> {
 
   /**
    * Returns the number of jobs in each state, and how many of the pending ones are `due` and `delayed` by this process's
-   * clock. It needs no worker, causes no conflict, and reads at most about 1,300 counters however many jobs there are.
+   * clock. It needs no worker, and reads at most about 1,300 counters however many jobs there are. Like `list`, it causes no
+   * conflict, so it cannot enforce a limit.
    */
   readonly counts: Effect.Effect<Listing.Counts, never, Transaction>
 
@@ -407,6 +419,11 @@ export interface JobType<in out A> {
    *
    * With a `prefix`, the order is always by id. The list then scans the jobs with that prefix in all states, and no others.
    * A page ends after about 10,000 of them or 5 MB, so it can be short or empty and still have a `cursor`.
+   *
+   * **The list causes no conflict,** so a transaction that writes commits even if the listed jobs have changed meanwhile.
+   * Two transactions that each list four jobs can therefore both add a fifth. Keep such a limit in the state of a server.
+   * `counts` and the queries of `Admin` cause no conflict either, whereas `getState` and `getData` do. The guarantee
+   * "Serializability" in `docs/reference/guarantees.md` names every such read.
    *
    * A cursor or a prefix can come from outside the application, so a malformed one fails with `InvalidOption`
    * and is not a defect.

@@ -9,7 +9,8 @@
  * and its tuid: `Admin.servers.get("Cart", ["ada"])`.
  *
  * **Transactions.** Run an operation that requires `Transaction` with `Tenant.transact`. Queries use bounded snapshot
- * reads, so they are safe to run against a live application; only `servers.lock` can conflict. A change commits
+ * reads, so they are safe to run against a live application. Apart from `servers.lock`, they cause no conflict with the
+ * work that they show, so a write in the same transaction cannot rely on their result. A change commits
  * atomically with all related writes and takes effect immediately in running processes. Operations that require
  * `Tenant`, such as `listAll` and `requeueAll`, run their own transactions and are not atomic.
  *

@@ -13,6 +13,15 @@ groups:
         annotations:
           summary: "A job is dead: {{ $labels.kind }} {{ $labels.type }}"
 
+      - alert: DgenFailingJob
+        expr: |
+          increase(effect_dgen_jobs_failing_attempts_total[10m]) > 0
+          or (effect_dgen_jobs_failing_attempts_total > 0
+            unless last_over_time(effect_dgen_jobs_failing_attempts_total[1h] offset 10m))
+        labels: { severity: warning }
+        annotations:
+          summary: "A job has been failing for an hour without progress: {{ $labels.kind }} {{ $labels.type }}"
+
       - alert: DgenDeadLetter
         expr: |
           increase(effect_dgen_dead_letters_total[10m]) > 0

@@ -35,6 +35,9 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal((await $run(Effect.all(steps), InvoiceWorker))[2].pending, 1)`,
     BulkMailWorker: "await $run(program, BulkMailWorker)"
   },
+  "docs/how-to/imports.md": {
+    extendPause: `await $run(extendPause("acme", new RateLimited({ seconds: 30 })))`
+  },
   "docs/how-to/encryption.md": {
     LetterWorker: `const add = Tenant.transact(Letters.add(1, { to: "ada@example.org" }))
       const [, , { items }] = await $run(Effect.all([add, Letters.awaitEnd(1), Tenant.transact(Letters.list())]), LetterWorker)

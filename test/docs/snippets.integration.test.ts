@@ -9,7 +9,10 @@ import { documentOf, documents, files, hasAssertions, moduleName, snippets, sour
 import { USAGE, USAGE_HELPERS } from "./snippetUsage.ts"
 
 /** The number of blocks with a `<!-- not run: reason -->` comment in each document. */
-const NOT_RUN: Readonly<Record<string, number>> = { "docs/how-to/sql-transactions.md": 3 }
+const NOT_RUN: Readonly<Record<string, number>> = {
+  "docs/how-to/sql-transactions.md": 3,
+  "docs/operations/backups.md": 1
+}
 
 const TIME_LIMIT_MILLIS = 100_000
 

@@ -4,7 +4,9 @@ import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant
 import { StateError } from "effect-dgen/StateCodec"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { FailingJobs } from "../../../src/internal/jobs/storage/failingJobs.ts"
 import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { newerState } from "../../support/newerVersion.ts"
 import { pushRaw, takeRaw } from "../../support/rawQueue.ts"
 
@@ -174,7 +176,13 @@ const jobs = Effect.gen(function*() {
   yield* transact(Emails.add("finished", "hello"))
   yield* transact(Emails.finish(yield* accept(Emails), "result"))
   yield* transact(Emails.add("retrying", "hello"))
-  yield* transact(Emails.fail(yield* accept(Emails), "refused"))
+  // A job is failing only after an hour, which would change the other rows of the scenario.
+  const markAsFailing = withAttempt((tx) =>
+    Effect.sync(() =>
+      FailingJobs.in(tx.prefix, ["emails"]).set(tx, ["retrying"], { sinceMillis: tx.timeMillis, error: "refused" })
+    )
+  )
+  yield* transact(Effect.andThen(Emails.fail(yield* accept(Emails), "refused"), markAsFailing))
   yield* transact(Emails.add("running", "hello"))
   yield* accept(Emails)
   yield* transact(Emails.resubmit("running", { data: "again" }))

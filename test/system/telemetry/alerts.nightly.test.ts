@@ -113,6 +113,8 @@ const CASES: ReadonlyArray<readonly [series: Record<string, string>, ...alerts: 
   [{ jobs_dead_total: "0 1x14" }],
   // A scrape has failed ten minutes ago.
   [{ jobs_dead_total: "1x4 stale 1x9" }],
+  [{ jobs_failing_attempts_total: "0x12 1x2" }, "DgenFailingJob"],
+  [{ jobs_failing_attempts_total: "0 1x14" }],
   [{ dead_letters_total: "0x12 1x2" }, "DgenDeadLetter"],
   [{ [`workflows_ended_total{status="failed"}`]: "0x12 1x2" }, "DgenFailedWorkflow"],
   [{ [`workflows_ended_total{status="succeeded"}`]: "0x12 1x2" }],

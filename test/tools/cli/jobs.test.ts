@@ -1,7 +1,7 @@
 /** The CLI selects one customer's jobs, and says when the tenant's pause keeps them from running. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Layer, Logger } from "effect"
-import { SqliteBackend, Tenant } from "effect-dgen"
+import { Effect, Layer, Logger, Schema } from "effect"
+import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { Deliveries, failDeliveries } from "../dashboard/ticket.ts"
@@ -32,5 +32,47 @@ it.live("the CLI finds, requeues and removes only the jobs with a prefix, and sh
     for (const command of ["jobs types", "tenants stats", "jobs keys deliveries"]) {
       assert.match(yield* cli(command), /DUE +DELAYED +RUNNING.*\n.* 2 +0 +0 .*(tenant paused|the tenant's pause)/)
     }
+  }).pipe(Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])]))
+})
+
+class Order extends DgenServer.Service<Order>()("Order", {
+  hosted: true,
+  state: Schema.Null,
+  messages: { Place: DgenServer.call({ transactional: true }) },
+  actions: { Mail: DgenServer.durable({}), Ship: DgenServer.durable({}) }
+}) {}
+
+const actions = (["Mail", "Mail", "Ship", "Mail"] as const).map((tag) => Order.action(tag, undefined))
+
+const order = Order.behaviour({
+  init: Effect.succeed(null),
+  handlers: { Place: () => DgenServer.reply(undefined, null, actions) }
+})
+
+it.live("the CLI says what a job waits for, where a search continues, and what a removal has left", () => {
+  const filename = path.join(temporaryFolder(), "waits.db")
+  const notes: Array<string> = []
+  const cli = (command: string) =>
+    run([...command.split(" "), "--tenant", "app", "--store", `sqlite:${filename}`], {
+      write: (text) => notes.push(text)
+    })
+  return Effect.gen(function*() {
+    yield* failDeliveries("acme", 3, 503)
+    yield* cli("tenants search acme --limit 2")
+    assert.include(notes.join(""), `jobs list '"deliveries"' --prefix '["acme"]'`)
+
+    yield* Tenant.transact(Deliveries.setLimits({ concurrencyKey: "acme", pausedUntil: "2100-01-01T00:00:00Z" }))
+    const pause = "the end of the pause of its concurrency key (until 2100-01-01T00:00:00.000Z)"
+    assert.include(yield* cli(`jobs requeue deliveries ["acme","hook",0]`), `It still waits for ${pause}.`)
+    assert.include(yield* cli(`jobs get deliveries ["acme","hook",0]`), pause)
+    assert.strictEqual(
+      yield* cli("jobs remove-all deliveries --state running --yes"),
+      "Removed 0 jobs. The type still has 1 pending job and 0 running jobs.\n"
+    )
+
+    yield* Tenant.transact(order.callTx("Place", undefined, { tuid: ["ada"] }))
+    const removeAll = (tag: string) => cli(`jobs remove-all ["effect-dgen/durable","Order","${tag}"] --yes`)
+    assert.match(yield* removeAll("Mail"), /^Removed 3 jobs. Order still has 1 unfinished durable action,/)
+    assert.strictEqual(yield* removeAll("Ship"), "Removed 1 job.\n")
   }).pipe(Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])]))
 })

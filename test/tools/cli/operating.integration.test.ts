@@ -244,7 +244,7 @@ describe("the CLI on a store in use", () => {
         assert.include((yield* runCommand("jobs", "types")).out, "paused")
         assert.strictEqual(
           (yield* runCommand("jobs", "requeue", "mail", "a")).out,
-          "Requeued the job \"a\".\n"
+          "Requeued the job \"a\". It still waits for the end of the pause of its type.\n"
         )
         assert.strictEqual((yield* runCommand("jobs", "requeue", "mail")).code, 2)
         assert.strictEqual((yield* runCommand("jobs", "requeue-all", "mail")).out, "Requeued 2 jobs.\n")

@@ -357,6 +357,24 @@ describe("the dashboard in a browser", () => {
     })
   )
 
+  browserTest.nightly(
+    "a search that is cut off leads to the list of the customer's jobs, and a pending job says what it waits for",
+    Effect.gen(function*() {
+      yield* failDeliveries("initech", 60, 503)
+      const id = ["initech", "hook", 59]
+      const pause = Deliveries.setLimits({ concurrencyKey: "initech", pausedUntil: "2100-01-01T00:00:00Z" })
+      yield* Tenant.transact(Effect.andThen(pause, Deliveries.requeue(id)))
+      const { navigate, page } = yield* openPage()
+      yield* navigate("search?text=initech")
+      yield* browse(async () => {
+        await page.getByRole("link", { name: `List all jobs of "deliveries" with the prefix ["initech"]` }).click()
+        await page.getByRole("link", { name: "pending (due or delayed)" }).click()
+        await page.getByRole("link", { name: JSON.stringify(id) }).click()
+        await page.getByText("the end of the pause of its concurrency key (until 2100").waitFor()
+      })
+    })
+  )
+
   browserTest(
     "the page kills a server only after confirmation",
     Effect.gen(function*() {

@@ -72,6 +72,9 @@ export class PermanentFailure
  * delay that is not a positive, finite duration, such as the 0 or `NaN` of a missing header, a `Date` or the text `"120"`, leaves the
  * delay to the schedule.
  *
+ * So give no small `maxAttempts` to a job that expects the status 429, unless it pays. Give a long import a `retry` whose delay does
+ * not grow, such as `Schedule.spaced("10 seconds")`.
+ *
  * **Example** (Obeying a Retry-After header)
  *
  * ```ts import.meta.vitest

@@ -53,6 +53,7 @@ import { checkId, type JobScope, sameConcurrencyKey } from "../definition/model.
 import { isPlaceholder, stampEntry } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { countScheduled, WaitingJobCount } from "./delayCounts.ts"
+import { FailingJobs } from "./failingJobs.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
 import * as ReadyKeys from "./readyKeys.ts"
 import { chunkKeys, JobRows, sizeOf, type StoredJobRow, writeRow } from "./row.ts"
@@ -309,6 +310,7 @@ export const writeJob = (
   if (after === undefined && before?.requester !== undefined) Requesters.of(keys).clear(tx, [before.requester, id])
   if (from === "dead" && before?.requester) DeadActions.of(keys).clear(tx, [before.requester, id])
   if (to === "dead" && after?.requester) DeadActions.of(keys).set(tx, [after.requester, id], null)
+  if (before?.failedData !== undefined && after?.failedData === undefined) FailingJobs.of(keys).clear(tx, [id])
   // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
 }

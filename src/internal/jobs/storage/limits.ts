@@ -46,7 +46,10 @@ export interface LimitChanges {
   readonly maxRunning?: number | null | undefined
   /** The most attempts that start in any window of that length. */
   readonly rateLimit?: RateLimit | null | undefined
-  /** The time before which no job of the key starts. It needs a `concurrencyKey`. A number is in milliseconds. */
+  /**
+   * The time before which no job of the key starts. It needs a `concurrencyKey`, and replaces the key's pause, even a longer
+   * one. A number is in milliseconds.
+   */
   readonly pausedUntil?: DateTime.DateTime.Input | null | undefined
 }
 

@@ -14,6 +14,10 @@ const METRICS = {
   claimed: counter("effect_dgen_jobs_claimed_total", "Job attempts that were claimed"),
   finished: counter("effect_dgen_jobs_finished_total", "Job attempts that succeeded"),
   failed: counter("effect_dgen_jobs_failed_total", "Job attempts that failed or whose lease expired"),
+  failing: counter(
+    "effect_dgen_jobs_failing_attempts_total",
+    "Job attempts that failed an hour or more after an earlier one, and left the same data"
+  ),
   dead: counter("effect_dgen_jobs_dead_total", "Jobs that were marked dead"),
   removed: counter("effect_dgen_jobs_removed_total", "Ended jobs that were removed in bulk, as after their retention"),
   continuations: counter("effect_dgen_jobs_continuations_total", "Continuations that were sent"),
@@ -47,7 +51,7 @@ export const recordJobActivity = (keyspace: Keyspace, type: Tuple.Element, field
 export const countOnCommit = (
   tx: Attempt,
   type: Tuple.Element,
-  metric: "claimed" | "finished" | "removed" | "continuations",
+  metric: "claimed" | "finished" | "failing" | "removed" | "continuations",
   count: number
 ): Effect.Effect<void> =>
   count === 0 ?

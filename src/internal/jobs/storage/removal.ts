@@ -13,6 +13,7 @@ import { type State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { clearParentLinks, propagateOutcome, resolveDependentsOfDamaged } from "./dependents.ts"
+import { FailingJobs } from "./failingJobs.ts"
 import {
   clearOrphan,
   countRun,
@@ -88,6 +89,7 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   yield* clearParentLinks(jobScope, id)
   removeRow(tx, keys.job(id))
   JobChunks.of(keys).clear(tx, [id])
+  FailingJobs.of(keys).clear(tx, [id])
   if (!wasRunning) return
   tx.add(keys.transition("running", "none"), Counters.PLUS_ONE)
   deferredWrites(tx).notify(keys.revokedWatchKey)

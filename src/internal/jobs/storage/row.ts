@@ -94,6 +94,8 @@ export interface StoredJobRow {
   readonly attempts: number
   /** The history of those attempts, if the job has its own retry schedule (`definition/failureHistory.ts`). */
   readonly failures: Uint8Array | undefined
+  /** Hashes of the data that its failed attempts have left, which show whether it makes progress (`failingJobs.ts`). */
+  readonly failedData: Uint8Array | undefined
   readonly concurrencyKey: Tuple.Element | undefined
   readonly addedAt: number
   readonly endedAt: number
@@ -179,6 +181,10 @@ const OPTIONAL_FIELDS: {
   },
   failures: {
     encode: ({ failures }) => failures,
+    isValid: isBytes
+  },
+  failedData: {
+    encode: ({ failedData }) => failedData,
     isValid: isBytes
   },
   parents: {
@@ -352,6 +358,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
     resubmit: resubmit === null ? undefined : { scheduledAt: resubmit[0] ?? undefined, identity: resubmit[1] },
     attempts: fields[FIELD.attempts],
     failures: optional.failures,
+    failedData: optional.failedData,
     concurrencyKey: fields[FIELD.concurrencyKey] === null
       ? undefined
       : decodeConcurrencyKey(fields[FIELD.concurrencyKey]),

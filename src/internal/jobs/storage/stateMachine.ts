@@ -46,6 +46,7 @@ import {
   propagateOutcome,
   relinkParents
 } from "./dependents.ts"
+import { recordFailedData } from "./failingJobs.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { load, writeJob, writeJobAndResumeKey } from "./indexes.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
@@ -59,7 +60,8 @@ const withoutLease = (row: StoredJobRow, state: State): StoredJobRow => ({
   state,
   token: undefined,
   progressAt: undefined,
-  failures: hasEnded(state) ? undefined : row.failures
+  failures: hasEnded(state) ? undefined : row.failures,
+  failedData: hasEnded(state) ? undefined : row.failedData
 })
 
 /** Returns the row of a new pending job. */
@@ -80,6 +82,7 @@ export const newRow = (
   resubmit: undefined,
   attempts: 0,
   failures: undefined,
+  failedData: undefined,
   concurrencyKey: options.concurrencyKey,
   addedAt: options.addedAt,
   endedAt: 0,
@@ -171,6 +174,7 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
       resubmit: undefined,
       attempts: 0,
       failures: undefined,
+      failedData: undefined,
       error: "",
       expiredLeases: 0,
       body: next === undefined ? row.body : makeBody(next)
@@ -263,6 +267,7 @@ export const failAttempt = Effect.fnUntraced(function*(
     const order = retryAt <= now ? yield* currentOrder(jobScope.tx) : undefined
     after = { ...withoutLease(failed, "pending"), lane: "retried", scheduledAt: retryAt, order }
   } else after = { ...withoutLease(failed, "dead"), order: undefined, endedAt: now, dependentsId: undefined }
+  if (after.state === "pending") after = { ...after, failedData: yield* recordFailedData(jobScope, id, row, error) }
   yield* reportFailure(jobScope, id, row, after, error, isIgnored)
   yield* writeJobAndResumeKey(jobScope, id, row, after)
   if (after.state === "dead") yield* propagateOutcome(jobScope, id, row, { state: "dead", error, body: row.body })
@@ -447,7 +452,7 @@ export const resubmit = Effect.fnUntraced(function*(
     ...isSameRun || isRetry
       ? { earlierEnds: row.earlierEnds + Number(isRetry) }
       : { identity, earlierEnds: 0, resubmit: undefined },
-    ...!isSameRun && { lane: "new", attempts: 0, failures: undefined },
+    ...!isSameRun && { lane: "new", attempts: 0, failures: undefined, failedData: undefined },
     order,
     sequence: keepsTime ? row.sequence : jobScope.tx.nextUserVersion(),
     scheduledAt: scheduledAt ?? (keepsWaiting ? row.scheduledAt : jobScope.tx.timeMillis),

@@ -136,6 +136,9 @@ export interface QueryOperations<State, Tuid> {
    * Returns one page of the tuids of this definition's servers that have a state, in tuple order.
    * With `states: true`, each item is `{ tuid, state }`. A tuid that the `tuid` schema rejects is left out, with a warning.
    *
+   * The list of tuids causes no conflict, so a transaction that writes can commit although a server was created or deleted
+   * meanwhile. `find` does cause conflicts, so use an index to enforce a rule across servers.
+   *
    * **Example** (Listing servers page by page)
    *
    * ```ts import.meta.vitest

@@ -54,7 +54,7 @@ import {
 } from "./storage.ts"
 
 /** Maximum number of outbox chunks that are read per page, so that one transaction can read the page. */
-const MAX_CHUNKS_PER_PAGE = 100
+export const MAX_CHUNKS_PER_PAGE = 100
 
 /**
  * The number of durable actions in each state, over all servers of a definition. An action that waits behind an earlier one is `delayed`.

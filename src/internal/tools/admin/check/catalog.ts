@@ -7,6 +7,7 @@ import * as JobLayout from "../../../jobs/definition/layout.ts"
 import * as JobCleaner from "../../../jobs/maintenance/cleaner.ts"
 import * as Schedules from "../../../jobs/schedules/row.ts"
 import * as DelayCounts from "../../../jobs/storage/delayCounts.ts"
+import * as FailingJobs from "../../../jobs/storage/failingJobs.ts"
 import * as JobLeases from "../../../jobs/storage/leaseRecords.ts"
 import * as JobLimits from "../../../jobs/storage/limits.ts"
 import * as JobManifest from "../../../jobs/storage/manifest.ts"
@@ -83,6 +84,7 @@ export const TABLES = tablesOf([
   // Jobs
   JobLayout,
   JobRow,
+  FailingJobs,
   DelayCounts,
   JobLeases,
   ReadyKeys,

@@ -24,6 +24,7 @@ import {
   sameElement
 } from "../../../jobs/definition/model.ts"
 import { countStates } from "../../../jobs/operations/list.ts"
+import { FailingJobs } from "../../../jobs/storage/failingJobs.ts"
 import { indexesOf, indexKey, isCurrentIndexKey, isWaiting } from "../../../jobs/storage/indexes.ts"
 import { abandonedLease, Heartbeats, leaseNameOf, Leases, readLeases } from "../../../jobs/storage/leaseRecords.ts"
 import { Dependents, DependentsIds, hasEnded, ParentData, Parents } from "../../../jobs/storage/parents.ts"
@@ -143,7 +144,7 @@ export const JOB_RULES = [
       (job, keys, id, entry) => isCurrentIndexKey(keys, id, job, entry)
     )
   ),
-  ...[Parents, ParentData, DependentsIds].map((table) => belongsToJob(table, 0)),
+  ...[Parents, ParentData, DependentsIds, FailingJobs].map((table) => belongsToJob(table, 0)),
   ...[Requesters, DeadActions].map((index) => belongsToJob(index, -1)),
   belongsToJob(
     JobChunks,

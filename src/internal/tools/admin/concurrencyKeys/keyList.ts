@@ -137,7 +137,7 @@ const readRateEnd = (jobScope: JobScope, rate: Rate | undefined, concurrencyKey?
   )
 
 /** Reads what all keys of a type share. */
-const readType = Effect.fnUntraced(function*(jobScope: JobScope) {
+export const readType = Effect.fnUntraced(function*(jobScope: JobScope) {
   const { keys, model, tx } = jobScope
   const workflow = workflowOf(model.type)
   const [isTenantPaused, settings, running, registry, showsKeys] = yield* allReads([
@@ -187,19 +187,34 @@ export const readObstacle = Effect.fnUntraced(function*(
 const isAnyRateLimited = ({ model }: JobScope, lanes: Iterable<Lane>): boolean =>
   [...lanes].some((lane) => isRateLimited({ ...model, isResumable: workflowOf(model.type) !== undefined }, lane))
 
-const readReason = Effect.fnUntraced(function*(jobScope: JobScope, type: TypeState, queue: Queue, counts: JobCounts) {
-  if (counts.firstDueMillis === undefined) return undefined
-  if (counts.due.count === 0) return toReason("delay", counts.firstDueMillis)
+/** Returns why the due jobs that a key has in `lanes` do not start. */
+export const readDueReason = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  type: TypeState,
+  key: KeyState,
+  lanes: Iterable<Lane>
+) {
   if (type.isTenantPaused) return toReason("tenantPaused")
   if (type.isPaused) return toReason("typePaused")
-  const obstacle = yield* readObstacle(jobScope, queue, counts.dueLanes)
+  const obstacle = yield* readObstacle(jobScope, key, lanes)
   if (obstacle !== undefined) return toReason(obstacle.reason, obstacle.untilMillis)
   if (type.hasNoWorker) return toReason("noWorker")
-  if (type.rateEndMillis !== undefined && isAnyRateLimited(jobScope, counts.dueLanes)) {
+  if (type.rateEndMillis !== undefined && isAnyRateLimited(jobScope, lanes)) {
     return toReason("typeRateLimit", type.rateEndMillis)
   }
   return toReason(type.isFull ? "typeMaxRunning" : "slot")
 })
+
+const readReason = (
+  jobScope: JobScope,
+  type: TypeState,
+  queue: Queue,
+  counts: JobCounts
+): Effect.Effect<WaitReason | undefined> => {
+  if (counts.firstDueMillis === undefined) return Effect.undefined
+  if (counts.due.count === 0) return Effect.succeed(toReason("delay", counts.firstDueMillis))
+  return readDueReason(jobScope, type, queue, counts.dueLanes)
+}
 
 const REDACTED = { text: "<redacted>", json: "<redacted>", isRedacted: true }
 

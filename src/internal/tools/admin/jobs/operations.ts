@@ -48,10 +48,12 @@ import {
   withTypeOfJob,
   workflowOf
 } from "./jobTypes.ts"
+import { describeLeft, removeAllJobs } from "./removeAll.ts"
 import { warnOfAll, warnOfOne } from "./requeueWarning.ts"
+import { type JobWait, readJobWait } from "./waits.ts"
 
 /**
- * A job, as returned by `Admin.jobs.list` and `Admin.jobs.get`.
+ * A job, as returned by `Admin.jobs.list`.
  *
  * @stability unstable
  */
@@ -65,6 +67,16 @@ export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data" |
   readonly action?: { readonly definition: string; readonly tuid: Tuid; readonly tag: string }
   /** The recipient of the job's continuation, if it has one. */
   readonly onEnd?: { readonly definition: string; readonly tuid: Tuid; readonly tag: string }
+}
+
+/**
+ * A job, as returned by `Admin.jobs.get`.
+ *
+ * @stability unstable
+ */
+export interface JobDetail extends JobRow {
+  /** Why the job does not start. It is `undefined` unless the job is pending. */
+  readonly waitsFor: JobWait | undefined
 }
 
 /**
@@ -148,13 +160,15 @@ const onJob =
     )
 
 const getJob = onJob(
-  Effect.fnUntraced(function*({ keys, tx }: JobScope, { full, id, type, values }: Job & Display) {
+  Effect.fnUntraced(function*(jobScope: JobScope, { full, id, type, values }: Job & Display) {
+    const { keys, tx } = jobScope
     const stored = yield* JobRows.of(keys).read(tx, [id], "snapshot")
     if (stored === undefined) return yield* new JobNotFound({ type, id })
     if (stored.damage) return yield* Pagination.refusedByTarget("id", DAMAGED_JOB_PROBLEM)
     const { data } = yield* readData(tx, keys, id, stored.value)
     const toJobRow = yield* makeToJobRow(tx, type, { values, full })
-    return toJobRow({ id, row: stored.value, data })
+    const waitsFor = yield* readJobWait(jobScope, stored.value)
+    return { ...toJobRow({ id, row: stored.value, data }), waitsFor }
   })
 )
 
@@ -226,6 +240,13 @@ const warnOfJob = onJob((jobScope, { id, type }: Job) =>
     (row) => typeof row === "object" ? warnOfOne(nounOf(type), row, jobScope.tx.timeMillis) : undefined
   )
 )
+
+/** A requeue makes a job due, but ends no pause and lifts no limit. */
+const describeWait = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id }: Job) {
+  const row = yield* JobRows.of(jobScope.keys).get(jobScope.tx, [id], "snapshot")
+  const wait = row && (yield* readJobWait(jobScope, row))
+  return wait === undefined || wait.kind === "slot" ? undefined : `It still waits for ${wait.message}.`
+}))
 
 /** An execution without its job would never run again or expire. `Admin.workflows.resume` replaces a damaged job. */
 const refuseWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOption> =>
@@ -310,7 +331,7 @@ export const jobOperations = {
   }),
   get: Operation.query("jobs.get", {
     arguments: JOB,
-    description: "Show one job",
+    description: "Show one job, and what it waits for",
     options: Input.display,
     run: getJob
   }),
@@ -320,7 +341,8 @@ export const jobOperations = {
     options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")) },
     warn: warnOfJob,
     run: requeueJob,
-    report: (_, { id }) => `Requeued the job ${printElement(id)}.`
+    report: (_, { id }) => `Requeued the job ${printElement(id)}.`,
+    remark: describeWait
   }),
   requeueAll: Operation.mutation("jobs.requeueAll", {
     arguments: JOB_TYPE,
@@ -356,8 +378,9 @@ export const jobOperations = {
     run: ({ type, ...options }) =>
       Effect.andThen(
         runTransaction(() => withExistingType(type, () => refuseWorkflowType(type))),
-        Bulk.removeAll(makeAdminModel(type), toBulkOptions(options))
+        removeAllJobs(type, toBulkOptions(options))
       ),
-    report: (count, { prefix }) => `Removed ${plural(count, "job")}${describePrefix(prefix)}.`
+    report: (count, { prefix }) => `Removed ${plural(count, "job")}${describePrefix(prefix)}.`,
+    remark: ({ type, ...options }) => describeLeft(type, toBulkOptions(options))
   })
 }

@@ -60,6 +60,8 @@ interface MutationFields<I, A, E, R> extends Common<I> {
   readonly count?: (output: NoInfer<A>) => number
   /** One sentence that tells the operator what has happened. */
   readonly report: (output: NoInfer<A>, input: I) => string
+  /** A sentence about what the mutation has not achieved, which follows its `report`. It only reads. */
+  readonly remark?: (input: I) => Effect.Effect<string | undefined, Failure, Transaction>
   /** One sentence for the totals of `onProgress`. Default: the `report` of the number of changed objects. */
   readonly reportProgress?: (changed: number, input: I) => string
   /**
@@ -224,6 +226,17 @@ export const execute = <I, A, E>(
   if (ownsTransactions) return run(input) as Effect.Effect<A, E, Tenant>
   return runTransaction(() => run(input) as Effect.Effect<A, E, Transaction>)
 }
+
+/** Returns what a tool tells the operator after a mutation. That has succeeded, even if its `remark` cannot be read. */
+export const reportOf = (
+  { remark, report }: Mutation,
+  output: unknown,
+  input: unknown
+): Effect.Effect<string, never, Tenant> =>
+  remark === undefined ? Effect.succeed(report(output, input)) : Effect.match(runTransaction(() => remark(input)), {
+    onSuccess: (text) => text === undefined ? report(output, input) : `${report(output, input)} ${text}`,
+    onFailure: ({ message }) => `${report(output, input)} What remains could not be read: ${message}`
+  })
 
 /** Maximum number of rows per transaction of a scan, so that its snapshot does not expire. */
 const MAX_ROWS_PER_TRANSACTION = 200

@@ -44,6 +44,7 @@ import { projectionOperations, type ProjectionRow } from "../servers/projections
 import { readStopCause, STOP_REMEDIES } from "../workflows/detail.ts"
 import { readExecutionRows } from "../workflows/list.ts"
 import { failingActivity } from "./failingActivities.ts"
+import { failingJobProblems } from "./failingJobs.ts"
 import { overloadProblems } from "./overloadProblems.ts"
 import { plural, type Problem, type StuckReason, type Subject } from "./problem.ts"
 import { removalReaders } from "./removalProblems.ts"
@@ -78,6 +79,9 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  *   committed a transaction with `checkLeaseTx`.
  * - `failingActivity`: an activity has failed or timed out at least twice in a row, and is still being retried, by `Activity.retry`
  *   or after a `RetryAfter`. An execution reports the one with the most failures. While it runs, the report can be a second late.
+ * - `failingJobs`: an attempt of a job has failed an hour or more after an earlier one, and both have left the same data. A job
+ *   type reports one such job, until that job ends, gets new data from outside, or fails with other data. For a type of durable
+ *   actions, it is left out if a server's `blockedActions` reports the same action.
  * - `deadJobs`: a job type has dead jobs. For a type of durable actions, it is left out if a server's `deadActions` reports one.
  * - `stoppedExecution`: an execution was suspended by a failure, was stopped by an operator, does not fit the code, or has lost too many runs.
  *   Or its result cannot be stored, or one of its compensations or finalizers has not succeeded.
@@ -104,6 +108,7 @@ export interface TenantProblem extends
     | "slowJob"
     | "slowActivity"
     | "failingActivity"
+    | "failingJobs"
     | "deadJobs"
     | "stoppedExecution"
     | "failingExecution"
@@ -366,6 +371,7 @@ const jobTypeProblems = Effect.fnUntraced(function*(type: Tuple.Element, context
     problems.push({ _tag, subject, description: `Work is overdue: ${reason}.`, startedAt: row.oldestDueAt, remedy })
   }
   if (row.schedules > 0) problems.push(...yield* scheduleProblems(tx, type))
+  if (row.counts.pending + row.counts.running > 0) problems.push(...yield* failingJobProblems(tx, type))
   if (row.counts.dead > 0) {
     const [oldest] = (yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "dead", limit: 1 }))).rows
     problems.push({
@@ -477,12 +483,15 @@ const searchSlowJobs = Effect.fnUntraced(function*(context: Context) {
   return found.slice(0, limit)
 })
 
-/** A dead durable action is also a dead job. The problem of its server says more than that of its job type. */
+/** A dead or failing durable action is also such a job. The problem of its server says more than that of its job type. */
 const withoutRepeatedActions = (problems: ReadonlyArray<TenantProblem>): ReadonlyArray<TenantProblem> => {
   const reportedTypes = new Set(problems.filter(({ _tag }) => _tag === "deadActions").map(({ job }) => job?.type.text))
-  return problems.filter(({ _tag, subject }) =>
-    _tag !== "deadJobs" || subject._tag !== "JobType" || !reportedTypes.has(subject.type.text)
-  )
+  const toJobName = ({ job }: Pick<Problem, "job">) => `${job?.type.text} ${job?.id.text}`
+  const blockedJobs = new Set(problems.filter(({ _tag }) => _tag === "blockedActions").map(toJobName))
+  return problems.filter(({ _tag, job, subject }) => {
+    if (_tag === "failingJobs") return !blockedJobs.has(toJobName({ job }))
+    return _tag !== "deadJobs" || subject._tag !== "JobType" || !reportedTypes.has(subject.type.text)
+  })
 }
 
 export const findProblems = Effect.fnUntraced(function*(

@@ -6,6 +6,7 @@
  * This is `Admin.search` and the dashboard's search box, for an operator who has an id but does not know what it
  * belongs to.
  */
+import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tenant from "../../../../Tenant.ts"
@@ -25,7 +26,7 @@ import { Keys, peekState, States } from "../../../workflows/storage/layout.ts"
 import { parseElement, parseElementArgument, toTuidRow } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
 import { runTransaction } from "../operation/scan.ts"
-import { formatSubject, type Subject, toElementRow } from "../problems/problem.ts"
+import { type ElementRow, formatSubject, type Subject, toElementRow } from "../problems/problem.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
 import { readServerSummary } from "../servers/list.ts"
 import { mayShowKeys } from "../workflows/list.ts"
@@ -43,9 +44,16 @@ export interface SearchResult {
    * types, or more tuids than the search reads.
    */
   readonly isTruncated: boolean
+  /**
+   * The lists in which to look for the jobs that `limit` has cut off. Unlike a search, a list has pages and can select a
+   * state. `prefix` is `undefined` if the ids are not arrays, because a list cannot select those by their start.
+   */
+  readonly jobLists: ReadonlyArray<{ readonly type: ElementRow; readonly prefix: ElementRow | undefined }>
 }
 
 type Match = SearchResult["items"][number]
+
+type JobList = SearchResult["jobLists"][number]
 
 const MAX_NAMES = 500
 
@@ -74,6 +82,7 @@ const fitsInKey = (id: Tuple.Element): boolean => {
 
 interface Found {
   readonly match: Match
+  readonly element: Tuple.Element
   readonly isExact: boolean
 }
 
@@ -89,7 +98,7 @@ const readMatches = Effect.fnUntraced(
       if (row === undefined) break
       const [element, next] = unpackOrEmpty(row.key, parent)
       const match = element === undefined ? undefined : toMatch(element, next)
-      if (match !== undefined) found.push({ match, isExact: Ranges.inSubtree(row.key, exact) })
+      if (match !== undefined) found.push({ match, element: element!, isExact: Ranges.inSubtree(row.key, exact) })
       position = element === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([element], parent))
     }
     return found
@@ -155,11 +164,20 @@ const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
   const firsts = yield* Effect.forEach(queries, ({ id, source }) => readMatches(tx, source, id, 1), { concurrency: 32 })
   return {
     tuids: definitions.names.flatMap((name) => tuidRanges(tx.prefix, name)),
-    ranges: queries.filter((_, index) => firsts[index]!.length > 0),
+    ranges: queries.flatMap((query, index) => firsts[index]!.map((first) => ({ ...query, first }))),
     exact: firsts.flat().filter(({ isExact }) => isExact),
     isTruncated: definitions.isTruncated || next !== undefined
   }
 })
+
+/** Returns the list that has a job which was found for `id`. The prefix is the job's own, because `id` can end within an element. */
+const toJobLists = (id: Tuple.Element, { element, match }: Found): SearchResult["jobLists"] => {
+  if (match._tag !== "Job") return []
+  const hasPrefix = Array.isArray(id) && id.length > 0 && Array.isArray(element)
+  return [{ type: match.type, prefix: hasPrefix ? toElementRow(element.slice(0, id.length)) : undefined }]
+}
+
+const isSameList = (a: JobList, b: JobList): boolean => a.type.text === b.type.text && a.prefix?.text === b.prefix?.text
 
 /** `transact` runs each read, in the caller's transaction or in one of its own. */
 export const findMatches = Effect.fnUntraced(function*<E, R>(
@@ -181,14 +199,25 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
   }
   for (const { match } of exact) add(match)
   addServers(byElement.equal)
-  for (const { id, source } of ranges) {
-    if (isDone()) break
+  const jobLists: Array<JobList> = []
+  for (const { first, id, source } of ranges) {
+    if (isDone()) {
+      jobLists.push(...toJobLists(id, first))
+      continue
+    }
     const found = yield* transact(withAttempt((tx) => readMatches(tx, source, id, limit + 1)))
     for (const { match } of found) add(match)
+    const shown = new Set([...matches.keys()].slice(0, limit))
+    const firstCutOff = found.find(({ match }) => !shown.has(formatSubject(match)))
+    if (firstCutOff !== undefined) jobLists.push(...toJobLists(id, firstCutOff))
   }
   addServers(byElement.partial)
   const items = [...matches.values()].slice(0, limit)
-  return { items, isTruncated: isTruncated || !byElement.isComplete || isDone() }
+  return {
+    items,
+    isTruncated: isTruncated || !byElement.isComplete || isDone(),
+    jobLists: Arr.dedupeWith(jobLists, isSameList)
+  }
 })
 
 /**
@@ -215,7 +244,7 @@ const withState = Effect.fnUntraced(function*(tx: Attempt, match: Match) {
 export const findMatchesWithStates = Effect.fnUntraced(function*(
   input: { readonly text: string; readonly limit: number }
 ) {
-  const { isTruncated, items } = yield* findMatches(input, (read) => Tenant.transact(read))
+  const { items, ...result } = yield* findMatches(input, (read) => Tenant.transact(read))
   const read = (match: Match) => runTransaction((tx) => withState(tx, match))
-  return { isTruncated, items: yield* Effect.forEach(items, read, { concurrency: 8 }) }
+  return { ...result, items: yield* Effect.forEach(items, read, { concurrency: 8 }) }
 })

@@ -145,7 +145,7 @@ export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mut
   yield* warnFirst(mutation, input, flags)
   if (!flags.yes) yield* askFirst(mutation, input)
   const result = yield* withProgress((bar) => runMutation(mutation, input, localOperator("cli"), bar.show))
-  const message = mutation.report(result, input)
+  const message = yield* Operation.reportOf(mutation, result, input)
   yield* flags.json ? writeJson({ result: result ?? null, message }) : writeLine(message)
 })
 

@@ -2,6 +2,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
+import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { printElement } from "../../admin/display/tupleSyntax.ts"
 import type { ListOptions } from "../../admin/operation/listOptions.ts"
 import { execute, pages } from "../../admin/operation/operation.ts"
@@ -56,7 +57,7 @@ const processes = view(
 const search = view(
   tenantOperations.search,
   Effect.fnUntraced(function*({ limit, text }, { json }) {
-    const { isTruncated, items } = yield* execute(tenantOperations.search, { limit, text })
+    const { isTruncated, items, jobLists } = yield* execute(tenantOperations.search, { limit, text })
     if (items.length === 0 && !isTruncated) {
       return yield* new NotFound({
         message: `no id of a server, job or execution, and no stored idempotency key, starts with ${
@@ -68,6 +69,12 @@ const search = view(
       yield* json ? writeJson(item) : writeLine(formatTitle(item))
     }
     if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id, from its start.")
+    for (const { prefix, type } of jobLists) {
+      const filter = prefix === undefined ? "" : ` --prefix ${quoteArgument(prefix.text)}`
+      yield* writeNote(
+        `For more jobs, run \`jobs list ${quoteArgument(type.text)}${filter}\`, which also takes --state.`
+      )
+    }
   })
 )
 

@@ -2,7 +2,6 @@
 import * as Effect from "effect/Effect"
 import { formatTime } from "../../admin/display/format.ts"
 import { jobOperations } from "../../admin/jobs/operations.ts"
-import { plural } from "../../admin/problems/problem.ts"
 import { detailView } from "../commands/adminOperations.ts"
 import { write, writeFields } from "../terminal/output.ts"
 import { formatValueBlock } from "../terminal/values.ts"
@@ -22,7 +21,7 @@ export const jobView = detailView(
       added: formatTime(job.addedAt),
       due: formatTime(job.scheduledAt),
       ended: job.endedAt && formatTime(job.endedAt),
-      "waits for": job.remainingParents === 0 ? undefined : plural(job.remainingParents, "unfinished parent"),
+      "waits for": job.waitsFor?.message,
       error: job.error || undefined
     }
     yield* writeFields(15, Object.entries(lines))

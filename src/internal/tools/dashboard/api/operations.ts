@@ -115,7 +115,7 @@ export const parseMutation = (
       // A closed request must not leave a change of several transactions half done.
       const canEndHalfway = operation.ownsTransactions === true && input.dryRun !== true
       const output = yield* canEndHalfway ? context.outlastRequest(run) : run
-      return operation.report(output, input)
+      return yield* Operation.reportOf(operation, output, input)
     }),
     // Denials are recorded only for signed-in users, so that an anonymous requester cannot put load on the store.
     (input) => operator.user === undefined ? undefined : recordDenial(operation, input, operator)

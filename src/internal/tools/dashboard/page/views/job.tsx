@@ -97,9 +97,7 @@ const Summary = (
           <span class="mono">{job.concurrencyKey.text}</span>
         </Fact>
       )}
-      {job.remainingParents === 0
-        ? null
-        : <Fact name="Unfinished parents">{exact(job.remainingParents)}</Fact>}
+      {job.waitsFor && <Fact name="Waits for" wide>{job.waitsFor.message}</Fact>}
       {action && (
         <Fact name="Job" wide>
           <span class="mono">{job.id.text}</span> of type{" "}

@@ -4,8 +4,8 @@ import { useEffect, useRef } from "preact/hooks"
 import { type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, None, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
-import { describeSubject, SubjectLink } from "../links.tsx"
-import { navigate, type ViewProps } from "../route.ts"
+import { describeSubject, jobTypeName, SubjectLink } from "../links.tsx"
+import { navigate, routeUrl, type ViewProps } from "../route.ts"
 import { TONES } from "./jobTypes.tsx"
 import { Health } from "./serverTable.tsx"
 import { StatusBadges } from "./workflows.tsx"
@@ -67,13 +67,24 @@ export const Search = ({ route: { params } }: ViewProps) => (
     }
   >
     <Loaded polled={useOperation("tenants.search", { text: params["text"], limit: 50 }, POLL_MILLIS)}>
-      {({ isTruncated, items: results }) => (
+      {({ isTruncated, items: results, jobLists }) => (
         <Card
           title="Results"
           note={isTruncated
             ? "There may be more. Type more of the id, from its start."
             : formatMatches(results.length)}
         >
+          {jobLists.map(({ prefix, type }) => {
+            const url = routeUrl("jobs", { type: type.text, prefix: prefix?.text })
+            return (
+              <p key={url} class="empty">
+                <a href={url}>
+                  List all jobs of <span class="mono">{jobTypeName(type.text)}</span>
+                  {prefix && [" with the prefix ", <span key="prefix" class="mono">{prefix.text}</span>]}
+                </a>
+              </p>
+            )
+          })}
           <Table
             label="Results"
             empty={`Nothing was found. Type a job id, the id or idempotency key of an execution, or an element or the start of a tuid, such as ada or ["cart",7].`}

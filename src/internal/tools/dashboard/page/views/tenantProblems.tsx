@@ -4,7 +4,7 @@ import type { ProblemsPage } from "../../queries/overview.ts"
 import { usePolled } from "../api.ts"
 import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"
 import { exact, plural } from "../format.ts"
-import { describeSubject, SubjectLink } from "../links.tsx"
+import { describeSubject, jobUrl, SubjectLink, toJobRef } from "../links.tsx"
 import { ErrorLine, ProblemBadge, Remedy, toneOf } from "../problems.tsx"
 import { routeUrl } from "../route.ts"
 
@@ -80,11 +80,13 @@ const Group = ({ group, now }: { readonly group: ReadonlyArray<Problems>; readon
 
 const Row = ({ now, problems }: { readonly problems: Problems; readonly now: number }) => {
   const { description, error, remedy, startedAt, subject } = problems[0]!
+  const failing = problems.find(({ _tag }) => _tag === "failingJobs")
   return (
     <div class="problem-row">
       <span class="badges">{problems.map(({ _tag }) => <ProblemBadge key={_tag} tag={_tag} />)}</span>
       <div>
         <SubjectLink subject={subject} /> <span class="muted">{description}</span>
+        {failing?.job && [" ", <a key="job" href={jobUrl(toJobRef(failing.job))}>Show the failing job</a>]}
         {/* The store has no page that could say what to do. */}
         {subject._tag === "Store" ? <Remedy text={remedy} /> : null}
         {error === undefined ? null : <ErrorLine label="Last error" text={error} />}

@@ -1,0 +1,50 @@
+/**
+ * Removes the durable actions with one tag that wait behind the first action of their server. Only that first action is
+ * a job, so removing the jobs of the tag's type would leave these actions, and start the next one of each server.
+ */
+import * as Effect from "effect/Effect"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { sendRemoval } from "../../../jobs/storage/continuations.ts"
+import { isIntact } from "../../../store/table/table.ts"
+import { CurrentTenant } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import { MAX_CHUNKS_PER_PAGE } from "./admin.ts"
+import { Tags, WaitingActions } from "./layout.ts"
+import { actionJobScope, countWaiting } from "./storage.ts"
+
+const removePage = Effect.fnUntraced(function*(tx: Attempt, name: string, tag: string, cursor: string | undefined) {
+  const remaining = (yield* Tags.in(tx.prefix, [name]).get(tx, [tag], "snapshot")) ?? 0
+  if (remaining <= 0) return { count: 0, cursor: undefined }
+  const waiting = WaitingActions.in(tx.prefix, [name])
+  const page = yield* waiting.page(tx, { cursor, limit: MAX_CHUNKS_PER_PAGE })
+  const selected = page.items.filter(isIntact).filter(({ value }) => value.tag === tag)
+  // The page is a snapshot read. These reads conflict with a transaction that makes one of the actions a job.
+  yield* allReads(selected.map(({ key }) => waiting.read(tx, key)))
+  for (const row of selected) {
+    const { earlierEnds = 0, id, onEnd, trace } = row.value
+    waiting.remove(tx, row)
+    countWaiting(tx, name, tag, -1)
+    const action = { identity: id, earlierEnds, onEnd, requester: row.key[0], trace }
+    yield* sendRemoval(actionJobScope(tx, name, tag), id, action)
+  }
+  return { count: selected.length, cursor: page.cursor }
+})
+
+/** Runs one transaction for each page of the definition's waiting actions, and returns the number that it has removed. */
+export const removeWaitingActions = Effect.fnUntraced(function*(
+  name: string,
+  tag: string,
+  onProgress?: (total: number) => void
+) {
+  const tenant = yield* CurrentTenant
+  let total = 0
+  let cursor: string | undefined
+  do {
+    const page = yield* runTransaction(tenant, (tx) => removePage(tx, name, tag, cursor))
+    total += page.count
+    cursor = page.cursor
+    onProgress?.(total)
+  } while (cursor !== undefined)
+  return total
+})

@@ -1,0 +1,62 @@
+/**
+ * Says what one pending job waits for. Its due time alone would not tell an operator that its customer is paused, for
+ * example. A job's *parents* are the jobs in its `dependsOn`, and a *slot* is a worker's capacity for one running job.
+ */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import { type JobScope, toDateTime } from "../../../jobs/definition/model.ts"
+import { isWaiting } from "../../../jobs/storage/indexes.ts"
+import type { StoredJobRow } from "../../../jobs/storage/row.ts"
+import { readDueReason, readType, type WaitReason } from "../concurrencyKeys/keyList.ts"
+import { readKeyState } from "../concurrencyKeys/keyScan.ts"
+import { plural } from "../problems/problem.ts"
+
+/**
+ * Why a pending job does not start. `kind` is `parents` while a job in its `dependsOn` is unfinished. The other kinds are
+ * those of a concurrency key's `WaitReason`.
+ *
+ * @stability unstable
+ */
+export interface JobWait {
+  readonly kind: "parents" | WaitReason["kind"]
+  /** When the wait ends, if that is known. */
+  readonly until: DateTime.Utc | undefined
+  /** Completes "The job waits for". */
+  readonly message: string
+}
+
+const CAUSES: Readonly<Record<WaitReason["kind"], string>> = {
+  delay: "its due time",
+  tenantPaused: "the end of the tenant's pause",
+  typePaused: "the end of the pause of its type",
+  paused: "the end of the pause of its concurrency key",
+  rateLimit: "the rate limit of its concurrency key",
+  maxRunning: "a slot under the maxRunning of its concurrency key",
+  noWorker: "a worker, because no live process has one for its type",
+  typeRateLimit: "the rate limit of its type",
+  typeMaxRunning: "a slot under the maxRunning of its type",
+  slot: "a free worker, or a limit in the definition of its type"
+}
+
+const toWait = ({ kind, until }: Omit<WaitReason, "message">): JobWait => ({
+  kind,
+  until,
+  message: until === undefined ? CAUSES[kind] : `${CAUSES[kind]} (until ${until.toJSON()})`
+})
+
+/** Returns `undefined` unless the job is pending. */
+export const readJobWait = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  row: StoredJobRow
+): Effect.fn.Return<JobWait | undefined> {
+  if (row.state !== "pending") return undefined
+  if (isWaiting(row)) {
+    return { kind: "parents", until: undefined, message: plural(row.parents!.remaining, "unfinished parent") }
+  }
+  // A job with an `order` was due at once, even if the clock of the process that added it was ahead.
+  if (row.order === undefined && row.scheduledAt > jobScope.tx.timeMillis) {
+    return toWait({ kind: "delay", until: toDateTime(row.scheduledAt) })
+  }
+  const key = yield* readKeyState(jobScope, row.concurrencyKey)
+  return toWait(yield* readDueReason(jobScope, yield* readType(jobScope), key, [row.lane]))
+})
