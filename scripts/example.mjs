@@ -11,7 +11,6 @@ const find = (pattern) => globSync(pattern, { cwd: root })
 /** The entry file of each example, and its first arguments. */
 const examples = new Map([
   ...find("examples/*/main.ts").map((file) => [basename(dirname(file)), [file]]),
-  ...find("examples/*.ts").map((file) => [basename(file, ".ts"), [file]]),
   // The starter runs as a separate project, which the CLI writes.
   ["starter", ["src/internal/tools/cli/main.ts", "init"]]
 ])

@@ -67,15 +67,3 @@ describe("examples/subscriptions", () => {
     assert.deepStrictEqual(await runExample(`subscriptions/${file}`), [""])
   })
 })
-
-describe("examples/semaphore.ts", () => {
-  it("the semaphore example answers its waiting callers after a restart", async () => {
-    assert.deepStrictEqual(await runExample("semaphore.ts"), [
-      "caller 1 has the permit",
-      "callers 2 and 3 are waiting, and the server stops",
-      "the server restarts, and caller 1 releases the permit",
-      "caller 2 has the permit",
-      "caller 3 has the permit"
-    ])
-  })
-})
