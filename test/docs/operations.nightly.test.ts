@@ -43,12 +43,26 @@ const makeShell = (variables: NodeJS.ProcessEnv = {}) => {
   const cwd = temporaryFolder()
   const PATH = `${path.dirname(program("pg_dump"))}${path.delimiter}${variables.PATH ?? process.env.PATH}`
   const npx = `npx() { shift; "${process.execPath}" "${root}/src/internal/tools/cli/main.ts" "$@"; }`
-  const env = { ...process.env, ...variables, PATH }
+  const env = { ...process.env, EFFECT_DGEN_TENANT: "app", ...variables, PATH }
   const shell = (script: string) =>
     Effect.promise((signal) =>
       promisify(execFile)("bash", ["--norc", "-euc", `${npx}\n${script}`], { cwd, env, signal })
     )
-  return { cwd, shell, sqlite: (name: string) => SqliteBackend.layer({ filename: path.join(cwd, name) }) }
+  /** Runs a procedure that must fail, in a shell that continues after an error, as a terminal does. */
+  const refuses = (procedure: string, setUp = "") =>
+    Effect.map(
+      shell(`set +eu\n(${setUp}\n${procedure})\necho "exit code $?"`),
+      ({ stdout }) => assert.match(stdout, /exit code [1-9]\d*\n$/, setUp)
+    )
+  /** The name and checksum of each file below the folder. */
+  const files = Effect.map(shell("find . -type f -exec cksum {} + | sort"), ({ stdout }) => stdout)
+  return {
+    cwd,
+    files,
+    refuses,
+    shell,
+    sqlite: (name: string) => SqliteBackend.layer({ filename: path.join(cwd, name) })
+  }
 }
 
 const createDatabase = (name: string) =>
@@ -69,14 +83,14 @@ const behaviour = Counter.behaviour({
   }
 })
 
-const application = (backend: Layer.Layer<Backend.Backend, unknown>, tenant = "tickets") =>
+const application = (backend: Layer.Layer<Backend.Backend, unknown>, tenant = "app") =>
   Layer.provideMerge(Counter.layerHost(behaviour), Layer.provide(Tenant.layer([tenant]), backend))
 
 /** Starts an application, calls it for as long as `procedure` runs, checks its tenant and stops it. Returns the counts. */
 const underTraffic = (
   backend: Layer.Layer<Backend.Backend, unknown>,
   procedure: Effect.Effect<unknown>,
-  tenant = "tickets"
+  tenant = "app"
 ) =>
   Effect.gen(function*() {
     const client = yield* Counter.client({ tuid: [0] })
@@ -94,7 +108,7 @@ const underTraffic = (
 
 /** Follows the steps after a restore. Sends one message during the pause, and returns the restored count. */
 const startPaused = Effect.fnUntraced(function*(backend: Layer.Layer<Backend.Backend, unknown>, store: string) {
-  const { shell } = makeShell({ EFFECT_DGEN_STORE: store, EFFECT_DGEN_TENANT: "tickets" })
+  const { shell } = makeShell({ EFFECT_DGEN_STORE: store, EFFECT_DGEN_TENANT: "app" })
   yield* shell(pause!)
   return yield* Effect.gen(function*() {
     const client = yield* Counter.client({ tuid: [0] })
@@ -117,7 +131,7 @@ const enqueue = (backend: Layer.Layer<Backend.Backend, unknown>) =>
     yield* client.cast("AddLater")
     const { items } = yield* Tenant.transact(Admin.servers.queue("Counter", [0]))
     return items.map(({ id }) => id)
-  }).pipe(Effect.provide(Layer.provide(Tenant.layer(["tickets"]), backend)))
+  }).pipe(Effect.provide(Layer.provide(Tenant.layer(["app"]), backend)))
 
 it("every command block for backups, restores and maintenance has a test", () => {
   assert.deepStrictEqual([
@@ -134,18 +148,89 @@ it.live(
   "the documented SQLite backup and vacuum end under traffic, and the restore returns to the backup",
   () =>
     Effect.gen(function*() {
-      skipUnless("sqlite3")
-      const { cwd, shell, sqlite } = makeShell()
+      const { cwd, shell, sqlite } = makeShell({ DATABASE_URL: "sqlite:app.db" })
       const { last } = yield* underTraffic(sqlite("app.db"), shell(sqliteBackup!))
       yield* shell(sqliteRestore!)
-      assert.strictEqual((yield* shell("find backup.db app.db -perm 600")).stdout, "backup.db\napp.db\n")
+      assert.strictEqual((yield* shell("find app.backup.db app.db -perm 600")).stdout, "app.backup.db\napp.db\n")
       const found = yield* startPaused(sqlite("app.db"), `sqlite:${path.join(cwd, "app.db")}`)
-      assert.include((yield* shell(`! ${sqliteBackup}`)).stderr, "already exists")
-      // A restore without a backup leaves the database alone, also in a shell that continues after an error.
-      yield* shell(`set +e\nrm backup.db\n${sqliteRestore}true`)
+      const [replaced] = fs.globSync("app.old.*/app.db", { cwd })
+      assert.strictEqual((yield* underTraffic(sqlite(replaced!), Effect.void)).found, last)
       assert.strictEqual((yield* underTraffic(sqlite("app.db"), shell(vacuum!))).found, found + 1)
       assert.isAbove(found, 0)
       assert.isBelow(found, last)
+    }),
+  TIMEOUT_MILLIS
+)
+
+const MISSING_URL = ["unset DATABASE_URL", "DATABASE_URL="]
+
+/** A limit on the size of files makes writes fail as a full disk does, and needs no privilege. */
+const FULL_DISK = "ulimit -f 8"
+
+/** Nothing listens on this port. */
+const STOPPED_SERVER = "postgres://postgres@127.0.0.1:1/app"
+
+it.live(
+  "a SQLite backup or restore with a missing setting, a wrong file or a full disk fails and changes no file",
+  () =>
+    Effect.gen(function*() {
+      const { files, refuses, shell, sqlite } = makeShell({ DATABASE_URL: "sqlite:app.db" })
+      yield* underTraffic(sqlite("app.db"), Effect.void)
+      yield* shell(sqliteBackup!)
+      yield* underTraffic(sqlite("app.db"), Effect.void)
+      // The second backup replaces the first.
+      yield* shell(sqliteBackup!)
+      yield* underTraffic(sqlite("other.db"), Effect.void, "other")
+      yield* shell(
+        `mkdir elsewhere; touch empty.db; cp app.backup.db empty.backup.db; cp app.backup.db other.backup.db
+        for name in none blank cut foreign; do cp app.db $name.db; done
+        touch blank.backup.db; head -c 100000 app.backup.db > cut.backup.db; cp other.db foreign.backup.db`
+      )
+      // A reader that cannot write leaves SQLite's empty auxiliary files behind.
+      const data = Effect.map(files, (list) => list.replaceAll(/^.*-(shm|wal)\n/gm, ""))
+      const before = yield* data
+      const faults = [...MISSING_URL, "cd elsewhere", FULL_DISK]
+      const at = (name: string) => `DATABASE_URL=sqlite:${name}.db`
+      for (const fault of [...faults, ...["empty", "other"].map(at)]) yield* refuses(sqliteBackup!, fault)
+      for (const fault of [...faults, ...["none", "blank", "cut", "foreign"].map(at)]) {
+        yield* refuses(sqliteRestore!, fault)
+      }
+      assert.strictEqual(yield* data, before)
+    }),
+  TIMEOUT_MILLIS
+)
+
+it.live(
+  "a PostgreSQL procedure with a missing setting, a wrong source, a stopped server or a full disk fails and loses nothing",
+  () =>
+    Effect.gen(function*() {
+      const [url, empty] = [yield* createDatabase("kept"), yield* createDatabase("empty")]
+      const { hostname, port, username } = new URL(url)
+      // With an empty address, PostgreSQL's tools would use this default database.
+      const defaults = { PGHOST: hostname, PGPORT: port, PGUSER: username, PGDATABASE: uniqueName("kept") }
+      const { files, refuses, shell } = makeShell({ ...defaults, DATABASE_URL: url, NEW_URL: empty })
+      const backend = PostgresBackend.layer({ url })
+      yield* underTraffic(backend, shell(dump!))
+      const { last } = yield* underTraffic(backend, Effect.void)
+      const before = yield* files
+      const faults = [...MISSING_URL, `DATABASE_URL=${STOPPED_SERVER}`]
+      for (const fault of [...faults, FULL_DISK, `DATABASE_URL=${empty}`]) yield* refuses(dump!, fault)
+      assert.strictEqual(yield* files, before)
+
+      yield* shell(
+        `mkdir elsewhere cut foreign; head -c $(($(wc -c < app.dump) - 100)) app.dump > cut/app.dump; pg_dump -Fc -f foreign/app.dump ${empty}`
+      )
+      for (const fault of [...faults, FULL_DISK, "cd elsewhere", "cd cut", "cd foreign"]) {
+        yield* refuses(restore!, fault)
+      }
+      for (const source of ["", STOPPED_SERVER, empty, url]) yield* refuses(restoreTenant!, `COPY_URL=${source}`)
+      for (const fault of faults) yield* refuses(installRoutines!, fault)
+      for (const fault of [...faults, "NEW_URL=", `NEW_URL=${STOPPED_SERVER}`, `NEW_URL=${url}`]) {
+        yield* refuses(subscribe!, fault)
+      }
+      assert.strictEqual((yield* shell(`psql -At -c "TABLE pg_publication"`)).stdout, "")
+      for (const fault of ["NEW_URL=", `NEW_URL=${STOPPED_SERVER}`]) yield* refuses(switchOver!, fault)
+      assert.strictEqual((yield* underTraffic(backend, Effect.void)).found, last)
     }),
   TIMEOUT_MILLIS
 )
@@ -163,6 +248,9 @@ it.live(
       const { last } = yield* underTraffic(backend, shell(dump!))
       yield* shell(restore!)
       const found = yield* startPaused(backend, url)
+      const replaced = yield* createDatabase("replaced")
+      yield* shell(`pg_restore --no-owner --dbname ${replaced} app.dump.old.*`)
+      assert.strictEqual((yield* underTraffic(PostgresBackend.layer({ url: replaced }), Effect.void)).found, last)
       yield* underTraffic(backend, shell(restoreCopy!))
       assert.isAbove(found, 0)
       assert.isBelow(found, last)
@@ -186,7 +274,7 @@ it.live(
           }\nEND`
         )
       const urlOf = (role: string) => Object.assign(new URL(url), { username: uniqueName(role) }).href
-      const { last } = yield* underTraffic(sqlite("tickets.db"), Effect.void)
+      const { last } = yield* underTraffic(sqlite("app.db"), Effect.void)
       yield* shell(installRoutines!)
       yield* shell(move!)
       yield* sql(
@@ -203,7 +291,7 @@ it.live(
       assert.strictEqual(found, last)
       assert.include((yield* shell(`psql "${urlOf("grafana")}" -c "TABLE effect_dgen.servers"`)).stdout, "Counter")
       assert.include(
-        (yield* shell(`npx effect-dgen servers list --store "${urlOf("support")}" --tenant tickets`)).stdout,
+        (yield* shell(`npx effect-dgen servers list --store "${urlOf("support")}" --tenant app`)).stdout,
         "Counter"
       )
     }),

@@ -20,8 +20,7 @@ const FEATURES = {
   prometheus: hasProgram("prometheus", "--version"),
   promtool: hasProgram("promtool"),
   ps: hasProgram("ps"),
-  sh: hasProgram("sh"),
-  sqlite3: hasProgram("sqlite3")
+  sh: hasProgram("sh")
 }
 
 /** Ends the running test as skipped if a feature is missing. Call it in a test that is not concurrent, or in `beforeEach`. */

@@ -46,8 +46,7 @@ const blocksOf = <const Name extends string>(heading: string, ...names: Array<Na
   return Object.fromEntries(names.map((name, at) => [name, blocks[at]!])) as Record<Name, string>
 }
 
-const standbySteps = blocksOf("Adding a synchronous standby", "copy", "makeSynchronous", "verify")
-const failoverSteps = blocksOf("Failing over", "stop", "promote", "check")
+const failoverSteps = blocksOf("Failing over", "check")
 const restoreSteps = blocksOf("Restoring to a point in time", "prepare", "restore", "check")
 const poolerSteps = blocksOf("Running behind PgBouncer", "configuration", "layer")
 const managedSteps = blocksOf("Using a managed service", "role", "layer")
@@ -124,6 +123,8 @@ const startApplication = Effect.fnUntraced(function*(backend: Layer.Layer<Backen
   return { order, assertOrders }
 })
 
+type Application = Effect.Success<ReturnType<typeof startApplication>>
+
 const test = (
   title: string,
   body: () => Effect.Effect<void, unknown, Scope.Scope>,
@@ -166,13 +167,21 @@ describe("the PostgreSQL procedures in the operating guide", () => {
       const { assertOrders, order } = yield* startApplication(PostgresBackend.layer({ url }))
       // The second round fails back, to a standby that has inherited the primary's settings.
       for (const round of [1, 2]) {
-        yield* standby.run(`rm -rf "$PGDATA"\n${standbySteps.copy}`, { PRIMARY_URL: primary.url })
-        yield* primary.sql(standbySteps.makeSynchronous)
-        yield* until(primary.sql(standbySteps.verify), (rows) => rows !== "")
+        yield* standby.run(
+          `rm -rf "$PGDATA"
+          pg_basebackup --dbname ${primary.url} --pgdata "$PGDATA" --write-recovery-conf --checkpoint fast
+          pg_ctl start --log "$LOG"`
+        )
+        yield* primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf()")
+        yield* until(
+          primary.sql("SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync' AND state = 'streaming'"),
+          (rows) => rows !== ""
+        )
         yield* order(`before ${round}`)
-        yield* primary.run(failoverSteps.stop)
+        yield* primary.run("pg_ctl stop --mode immediate")
         const during = yield* Effect.forkChild(order(`during ${round}`))
-        yield* standby.run(failoverSteps.promote)
+        yield* standby.run("pg_ctl promote")
+        yield* standby.sql("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
         yield* Fiber.join(during)
         ;[primary, standby] = [standby, primary]
       }
@@ -196,6 +205,50 @@ describe("the PostgreSQL procedures in the operating guide", () => {
       yield* order("retried")
       yield* assertOrders("kept", "retried")
       yield* assertCheckPasses(restoreSteps.check, url)
+    }))
+
+  test("a failed point-in-time restore leaves the data in place, and a second restore reaches a later time", () =>
+    Effect.gen(function*() {
+      const server = yield* startPrimary
+      const { run, sql, url } = yield* machine(server, "data", server.port)
+      const folders = { ARCHIVE: path.join(server.folder, "WAL archive"), BACKUP: path.join(server.folder, "backup") }
+      // The shell continues after an error, as a terminal does.
+      const refuses = (script: string, fault: string, TARGET_TIME = "") =>
+        Effect.map(
+          run(`set +eu\n(${fault}\n${script})\necho "exit code $?"`, { ...folders, TARGET_TIME }),
+          (output) => assert.match(output, /exit code [1-9]\d*$/, fault)
+        )
+      yield* run(`mkdir "$ARCHIVE" empty`, folders)
+      for (const fault of ["ARCHIVE=", "ARCHIVE=/missing", "BACKUP="]) yield* refuses(restoreSteps.prepare, fault)
+      assert.strictEqual(yield* sql("SHOW archive_mode"), "off")
+      yield* run(restoreSteps.prepare, folders)
+      const withApplication = <E>(use: (application: Application) => Effect.Effect<unknown, E>) =>
+        Effect.scoped(Effect.flatMap(startApplication(PostgresBackend.layer({ url })), use))
+      const times: Array<string> = []
+      for (const id of ["first", "second", "third"]) {
+        yield* withApplication(({ order }) => order(id))
+        times.push(yield* sql("SELECT now()"))
+      }
+
+      const missing = ["ARCHIVE=", "BACKUP=", "PGDATA=", "TARGET_TIME="]
+      // The limit on the size of files makes the copy fail as a full disk does.
+      for (const fault of [...missing, "ARCHIVE=/missing", "BACKUP=$PWD/empty", "PGDATA=$PWD/empty", "ulimit -f 8"]) {
+        yield* refuses(restoreSteps.restore, fault, times[0])
+        yield* run("pg_ctl status")
+      }
+      // These faults show only during the recovery, for which the server is stopped.
+      for (const fault of ["ARCHIVE=$PWD/empty", "TARGET_TIME=soon", "TARGET_TIME=2999-01-01"]) {
+        yield* refuses(restoreSteps.restore, fault, times[0])
+      }
+      assert.isEmpty(fs.globSync("data.{new,old}.*", { cwd: server.folder }))
+      yield* run(`pg_ctl start --log "$LOG"`)
+      yield* withApplication(({ assertOrders }) => assertOrders("first", "second", "third"))
+
+      yield* run(restoreSteps.restore, { ...folders, TARGET_TIME: times[0] })
+      yield* withApplication(({ assertOrders, order }) => Effect.andThen(assertOrders("first"), order("fourth")))
+      yield* run(`pg_ctl stop\n${restoreSteps.restore}`, { ...folders, TARGET_TIME: times[1] })
+      yield* withApplication(({ assertOrders }) => assertOrders("first", "second"))
+      assert.lengthOf(fs.globSync("data.old.*/data/PG_VERSION", { cwd: server.folder }), 2)
     }))
 
   test(
