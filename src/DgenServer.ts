@@ -461,7 +461,7 @@ export const stop = <const State, Server extends string = never>(
  *   Load: ({ name }, state) =>
  *     Effect.map(
  *       Effect.promise(() => Promise.resolve(`the text of ${name}`)),
- *       (text) => DgenServer.reply(text.length, { text, status: `was ${state.status}` })
+ *       (text) => DgenServer.reply(text.length, { ...state, text, status: `was ${state.status}` })
  *     )
  * })
  *
@@ -637,7 +637,7 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  *
  * const UserHost = User.layerHost(User.behaviour({
  *   init: Effect.succeed({ email: null }),
- *   handlers: { SetEmail: ({ email }) => DgenServer.reply(undefined, { email }) }
+ *   handlers: { SetEmail: ({ email }, state) => DgenServer.reply(undefined, { ...state, email }) }
  * }))
  *
  * const program = Effect.gen(function*() {
@@ -710,7 +710,7 @@ export const index = <State, Tuid = unknown>(
  *   handlers: {
  *     Add: ({ by }, state) => {
  *       const count = state.count + by
- *       return DgenServer.noReply({ count }, [Counter.action("Announce", { count })])
+ *       return DgenServer.noReply({ ...state, count }, [Counter.action("Announce", { count })])
  *     },
  *     Value: (_, state) => DgenServer.reply(state.count, state)
  *   }

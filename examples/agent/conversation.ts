@@ -107,7 +107,7 @@ export const conversation = Conversation.behaviour({
         if (text !== "") transcript.push({ id: state.draftId!, role: "assistant", text })
         transcript.push({ id, role: "notice", text: outcome._tag === "Failed" ? outcome.error : NOTICES[outcome._tag] })
       }
-      return DgenServer.noReply({ transcript, executionId: null, draftId: null })
+      return DgenServer.noReply({ ...state, transcript, executionId: null, draftId: null })
     })
   }
 })

@@ -22,7 +22,7 @@ export const behaviour = Tally.behaviour({
       const faults = number === previous + 1
         ? state.faults
         : [...state.faults, `${publisher}: ${number} came after ${previous}`]
-      return DgenServer.noReply({ last: { ...state.last, [publisher]: number }, faults })
+      return DgenServer.noReply({ ...state, last: { ...state.last, [publisher]: number }, faults })
     }
   }
 })

@@ -27,9 +27,9 @@ export class Customer extends DgenServer.Service<Customer>()("Customer", {
 const behaviour = Customer.behaviour({
   init: Effect.succeed({ orders: 0 }),
   handlers: {
-    Order: ({ item }, { orders }) => {
-      const order = orders + 1
-      return DgenServer.reply(order, { orders: order }, [Customer.action("Confirm", { order, item })])
+    Order: ({ item }, state) => {
+      const order = state.orders + 1
+      return DgenServer.reply(order, { ...state, orders: order }, [Customer.action("Confirm", { order, item })])
     }
   }
 })

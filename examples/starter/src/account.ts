@@ -23,15 +23,22 @@ export class Account extends DgenServer.Service<Account>()("Account", {
   history: 20
 }) {}
 
-/** Handlers are pure. The new state, the reply and any job commit in one transaction. */
+/**
+ * Handlers are pure. The new state, the reply and any job commit in one transaction. The new state replaces the stored
+ * one, so each handler copies `...state`. Otherwise it would erase an optional field that you add later.
+ */
 const behaviour = Account.behaviour({
   init: Effect.succeed({ balance: 0 }),
   handlers: {
-    Deposit: ({ amount }, { balance }) => DgenServer.reply(balance + amount, { balance: balance + amount }),
-    Withdraw: Effect.fnUntraced(function*({ amount }, { balance }, { id, tuid }) {
-      if (amount > balance) return yield* new InsufficientFunds({ balance })
+    Deposit: ({ amount }, state) => {
+      const balance = state.balance + amount
+      return DgenServer.reply(balance, { ...state, balance })
+    },
+    Withdraw: Effect.fnUntraced(function*({ amount }, state, { id, tuid }) {
+      if (amount > state.balance) return yield* new InsufficientFunds({ balance: state.balance })
       yield* Receipts.add([tuid, id], { account: tuid[0], amount })
-      return DgenServer.reply(balance - amount, { balance: balance - amount })
+      const balance = state.balance - amount
+      return DgenServer.reply(balance, { ...state, balance })
     })
   }
 })

@@ -243,7 +243,7 @@ export interface Terminate {
  * const OrderHost = Order.layerHost(Order.behaviour({
  *   init: Effect.succeed({ items: [] }),
  *   handlers: {
- *     Add: ({ item }, state) => DgenServer.noReply({ items: [...state.items, item] }),
+ *     Add: ({ item }, state) => DgenServer.noReply({ ...state, items: [...state.items, item] }),
  *     Send: (_, state) => DgenServer.reply(state.items, DgenServer.terminate)
  *   }
  * }))

@@ -401,10 +401,10 @@ export interface CastOperations<M, NeedsTuid extends boolean, Tuid> {
    * const SessionHost = Session.layerHost(Session.behaviour({
    *   init: Effect.succeed({ seen: 0 }),
    *   handlers: {
-   *     Seen: Effect.fnUntraced(function*(_, { seen }) {
+   *     Seen: Effect.fnUntraced(function*(_, state) {
    *       // Reusing the id postpones the expiry on every call.
    *       yield* Session.castLaterSelfTx("End", { delay: "20 millis", id: "end" })
-   *       return DgenServer.reply(seen + 1, { seen: seen + 1 })
+   *       return DgenServer.reply(state.seen + 1, { ...state, seen: state.seen + 1 })
    *     }),
    *     End: () => DgenServer.noReply(DgenServer.terminate)
    *   }
