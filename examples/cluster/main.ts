@@ -4,7 +4,7 @@
  * order.
  *
  * By default the example uses the FoundationDB cluster in `FDB_CLUSTER_FILE`, or a temporary SQLite file if that
- * variable is not set. The optional arguments are a store and a seed for the random kills:
+ * variable is unset or empty. The optional arguments are a store and a seed for the random kills:
  *
  * ```sh
  * npm run example -- cluster
@@ -27,10 +27,10 @@ const KILLS = 6
 const POLL_MILLIS = 20
 
 const folder = fs.mkdtempSync(join(os.tmpdir(), "cluster-"))
-const store = process.argv[2] ??
-  (process.env.FDB_CLUSTER_FILE === undefined
-    ? `sqlite:${join(folder, "cluster.db")}`
-    : `foundationdb:${process.env.FDB_CLUSTER_FILE}`)
+const store = process.argv[2] ||
+  (process.env.FDB_CLUSTER_FILE
+    ? `foundationdb:${process.env.FDB_CLUSTER_FILE}`
+    : `sqlite:${join(folder, "cluster.db")}`)
 const seed = process.argv[3] === undefined ? Math.floor(Math.random() * 2 ** 31) : Number(process.argv[3])
 
 let state = seed

@@ -4,8 +4,9 @@ WORKDIR /app
 COPY package*.json *.tgz ./
 RUN npm install --omit=dev && mkdir -m 700 /data && chown node /data
 COPY src ./src
-# With SQLite, mount a named volume at /data. With DATABASE_URL, the container stores nothing.
-ENV HOST=0.0.0.0 SQLITE_FILE=/data/app.db
+# Pass DATABASE_URL when you run the container. For sqlite:/data/app.db, also mount a
+# named volume at /data.
+ENV HOST=0.0.0.0
 VOLUME /data
 USER node
 EXPOSE 3000

@@ -42,7 +42,7 @@ const start = async (project, runtime, store) => {
   const port = await freePort()
   const child = spawn(runtime, [...ARGUMENTS[basename(runtime)].start, "src/main.ts"], {
     cwd: project,
-    env: { ...process.env, DATABASE_URL: undefined, ...store, PORT: port },
+    env: { ...process.env, DATABASE_URL: store, PORT: port },
     stdio: ["ignore", "pipe", "inherit"],
     timeout: TIMEOUT_MILLIS,
     killSignal: "SIGKILL"
@@ -93,6 +93,8 @@ const replaceFile = (file, text) => {
 const develop = async (project) => {
   const PATH = [join(project, "node_modules", ".bin"), process.env.PATH].join(delimiter)
   const env = { ...process.env, PATH, DATABASE_URL: undefined, PORT: await freePort() }
+  const production = { cwd: project, env: { ...env, DATABASE_URL: "sqlite:app.db" }, timeout: TIMEOUT_MILLIS }
+  assert.equal(runCommand("npm", ["run", "dev"], production).status, 1, "npm run dev did not refuse DATABASE_URL")
   const [command, ...args] = JSON.parse(readFileSync(join(project, "package.json"), "utf8")).scripts.dev.split(" ")
   const child = spawn(command, args, { cwd: project, env, timeout: TIMEOUT_MILLIS })
   const logged = awaitLines(child.stdout)
@@ -137,8 +139,8 @@ export const checkStarter = async (tarball, runtimes) => {
     const version = run(runtime, runtime, ["--version"]).match(/[\d.]+/)[0]
     const checks = {
       tests: () => run("the starter's tests", runtime, ARGUMENTS[basename(runtime)].test, project),
-      SQLite: () => exercise(project, runtime, {}),
-      PostgreSQL: () => exercise(project, runtime, { DATABASE_URL: postgres.url })
+      SQLite: () => exercise(project, runtime, "sqlite:dev.db"),
+      PostgreSQL: () => exercise(project, runtime, postgres.url)
     }
     for (const [name, check] of Object.entries(checks)) {
       const error = await Promise.resolve().then(check).then(() => undefined, (error) => error)

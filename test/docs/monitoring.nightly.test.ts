@@ -114,10 +114,9 @@ const exportOf = async (orders: Record<string, boolean>, TRACE_RATIO: string) =>
   const [PORT] = await Promise.all([freePort().then(String), once(collector, "listening")])
   const OTEL_EXPORTER_OTLP_ENDPOINT = `http://127.0.0.1:${(collector.address() as AddressInfo).port}`
   const settings = {
-    DATABASE_URL: undefined,
+    DATABASE_URL: `sqlite:${PORT}.db`,
     OTEL_EXPORTER_OTLP_ENDPOINT,
     PORT,
-    SQLITE_FILE: `${PORT}.db`,
     TRACE_RATIO
   }
   const child = spawn(process.execPath, ["--conditions=effect-dgen-source", "src/main.ts"], {

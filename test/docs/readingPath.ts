@@ -15,13 +15,24 @@ export const pagesOf = (heading: string) => {
   return [...list.matchAll(/^\d+\. \[.+?\]\((.+?)\)/gm)].map(([, link]) => `docs/${link}`)
 }
 
-const readingPath = ["Learn servers", "Go to production"].flatMap(pagesOf)
+export const STARTER = "examples/starter"
+
+const productionPath = pagesOf("Go to production")
+
+/** The reader of the production pages works in the starter, and not in the tutorial's folder. */
+const pathOf = (document: string) => productionPath.includes(document) ? productionPath : pagesOf("Learn servers")
 
 export const env = { ...process.env, DATABASE_URL: undefined, NODE_NO_WARNINGS: "1" }
 
 /** Writes the files that the reader has saved by the end of `document`. A later file replaces one with the same name. */
 export const writeProject = (folder: string, document: string) => {
-  for (const block of readingPath.slice(0, readingPath.indexOf(document) + 1).flatMap(markdownBlocks)) {
+  if (productionPath.includes(document)) {
+    for (const name of ["src", "dev"]) {
+      fs.cpSync(path.join(root, STARTER, name), path.join(folder, name), { recursive: true })
+    }
+  }
+  const pages = pathOf(document)
+  for (const block of pages.slice(0, pages.indexOf(document) + 1).flatMap(markdownBlocks)) {
     const name = fileName(block)
     // `monitoring.nightly.test.ts` installs the OpenTelemetry SDK, and compiles the file that imports it.
     if (name !== undefined && !block.code.includes("@opentelemetry/")) write(path.join(folder, name), block.code)
@@ -31,7 +42,7 @@ export const writeProject = (folder: string, document: string) => {
 /** Saves the reader's files inside the repository, where they can import the package and its dependencies. */
 export const openProject = (document: string, databaseUrl?: string) => {
   skipUnless("sh")
-  const blocks = readingPath.flatMap(markdownBlocks)
+  const blocks = pathOf(document).flatMap(markdownBlocks)
   fs.mkdirSync(path.join(root, ".data"), { recursive: true })
   const cwd = fs.mkdtempSync(path.join(root, ".data", "project-"))
   onTestFinished(() => fs.rmSync(cwd, { recursive: true, force: true }))
@@ -47,7 +58,16 @@ export const openProject = (document: string, databaseUrl?: string) => {
     const options = { cwd, env: { ...env, DATABASE_URL: databaseUrl, PATH } }
     return (await promisify(execFile)("sh", ["-c", script], options)).stdout
   }
-  return { cwd, step, shell }
+  /** Replaces texts in a file of the project. Fails if the file lacks one of them. */
+  const edit = (name: string, ...edits: ReadonlyArray<readonly [from: string | RegExp, to: string]>) => {
+    let code = fs.readFileSync(path.join(cwd, name), "utf8")
+    for (const [from, to] of edits) {
+      assert.notStrictEqual(code.replace(from, to), code, `${name} lacks ${from}`)
+      code = code.replace(from, to)
+    }
+    write(path.join(cwd, name), code)
+  }
+  return { cwd, edit, step, shell }
 }
 
 /** Runs the script of the deployment guide on free ports, and checks its output. */

@@ -1,9 +1,8 @@
-/** Sends SIGTERM to the program of docs/operations/deploying.md while everything in it is busy. */
+/** Sends SIGTERM to the starter, which docs/operations/deploying.md shows, while everything in it is busy. */
 import { Effect, Layer, Schema } from "effect"
 import { Admin, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import { spawn } from "node:child_process"
 import { once } from "node:events"
-import * as fs from "node:fs"
 import * as path from "node:path"
 import { assert, expect, it, onTestFinished } from "vitest"
 import { freePort } from "../support/freePort.ts"
@@ -17,30 +16,42 @@ const SLOW = `
   import { Jobs } from "effect-dgen"
   import { HttpRouter, HttpServerResponse } from "effect/http"
   import { Activity, Workflow } from "effect/workflow"
+  import { Account } from "./account.ts"
   export const hang = (name: string) => Effect.andThen(Console.log(name + " started"), Effect.never)
   export const Slow = Workflow.make("Slow", { payload: { id: Schema.Int }, idempotencyKey: ({ id }) => String(id) })
   export const SlowWorker = Slow.toLayer(() => Activity.make({ name: "slow", execute: hang("activity") }))
   export const Tasks = Jobs.make("tasks", { data: Schema.Null })
   export const TaskWorker = Tasks.layerWorker(() => hang("task"), { concurrency: 2 })
+  const Invitations = Jobs.make("invitations", { data: Schema.String })
+  export const InvitationWorker = Invitations.layerWorker(Effect.fnUntraced(function*(job, { stopping }) {
+    yield* Effect.all([Console.log("invitation started"), stopping, Console.log("stopping"), Effect.sleep("1 second")])
+    const account = yield* Account.client({ tuid: [job.data] })
+    yield* account.call("Deposit", { amount: 1 }, { idempotencyKey: job.idempotencyKey })
+  }))
   export const SlowRoute = HttpRouter.add("GET", "/slow", Effect.as(Slow.execute({ id: 1 }), HttpServerResponse.empty()))`
 
 /** By file, the texts that are replaced. The layers of `main.ts` stay as they are. */
 const EDITS: Record<string, ReadonlyArray<readonly [string | RegExp, string]>> = {
-  "app.ts": [
-    [/^/, `import { DgenWorkflow } from "effect-dgen"\nimport { hang, SlowWorker, TaskWorker } from "./slow.ts"\n`],
-    ["Hosts = Layer.mergeAll(", "$& DgenWorkflow.layer(),"],
-    ["Workers = Layer.mergeAll(", "$& SlowWorker, TaskWorker,"],
-    [/Console\.log\(`email.*`\)/, `hang("action")`],
-    [
-      "idempotencyKey }) {",
-      `idempotencyKey }, { stopping }) {
-        yield* Effect.all([Console.log("invitation started"), stopping, Console.log("stopping"), Effect.sleep("1 second")])`
-    ]
+  "src/account.ts": [
+    ["maxQueueLength:", "actions: { Notify: DgenServer.durable({ payload: Schema.Null }) }, $&"],
+    ["{ ...state, balance }", `$&, [Account.action("Notify", null)]`]
   ],
-  "main.ts": [[/^/, `import { SlowRoute } from "./slow.ts"\n`], ["PrometheusMetrics.layerHttp()", "$&, SlowRoute"]]
+  "src/app.ts": [
+    [/^/, `import { DgenWorkflow } from "effect-dgen"\nimport * as Slow from "./slow.ts"\n`],
+    ["{ AccountHost }", "{ Account, AccountHost }"],
+    [
+      "mergeAll(AccountHost",
+      `$&.pipe(Layer.provide(Account.layerActions({ Notify: () => Slow.hang("action") }))), DgenWorkflow.layer()`
+    ],
+    ["Workers = Layer.mergeAll(", "$& Slow.SlowWorker, Slow.TaskWorker, Slow.InvitationWorker,"]
+  ],
+  "src/main.ts": [[/^/, `import { SlowRoute } from "./slow.ts"\n`], [
+    "merge(ApiRoutes",
+    "mergeAll(SlowRoute, ApiRoutes"
+  ]]
 }
 
-const Invitations = Jobs.make("invitations", { data: Schema.Struct({ show: Schema.String, email: Schema.String }) })
+const Invitations = Jobs.make("invitations", { data: Schema.String })
 const Tasks = Jobs.make("tasks", { data: Schema.Null })
 const PATIENTLY = { timeout: 60_000 }
 
@@ -49,37 +60,31 @@ it(
   { timeout: 180_000 },
   async () => {
     skipUnless("signals")
-    const { cwd } = openProject("docs/operations/deploying.md")
-    write(path.join(cwd, "slow.ts"), SLOW)
-    for (const [name, edits] of Object.entries(EDITS)) {
-      const edit = (code: string, [from, to]: readonly [string | RegExp, string]) => {
-        assert.notStrictEqual(code.replace(from, to), code, `${name} lacks ${from}`)
-        return code.replace(from, to)
-      }
-      write(path.join(cwd, name), edits.reduce(edit, fs.readFileSync(path.join(cwd, name), "utf8")))
-    }
+    const { cwd, edit } = openProject("docs/operations/deploying.md")
+    write(path.join(cwd, "src/slow.ts"), SLOW)
+    for (const [name, edits] of Object.entries(EDITS)) edit(name, ...edits)
     const Store = Layer.provide(
-      Tenant.layer(["tickets"]),
-      SqliteBackend.layer({ filename: path.join(cwd, "tickets.db") })
+      Tenant.layer(["app"]),
+      SqliteBackend.layer({ filename: path.join(cwd, "app.db") })
     )
     const inStore = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) =>
       Effect.runPromise(Effect.provide(effect, Store))
     await inStore(
-      Tenant.transact(Effect.all([Invitations.add(1, { show: "hamlet", email: "ada" }), Tasks.add(1, null)]))
+      Tenant.transact(Effect.all([Invitations.add(1, "ada"), Tasks.add(1, null)]))
     )
 
     const PORT = String(await freePort())
-    const child = spawn(process.execPath, ["main.ts"], {
+    const child = spawn(process.execPath, ["src/main.ts"], {
       cwd,
-      env: { ...env, PORT },
+      env: { ...env, DATABASE_URL: "sqlite:app.db", PORT },
       stdio: ["ignore", "pipe", "inherit"]
     })
     onTestFinished(() => void child.kill("SIGKILL"))
     let output = ""
     child.stdout.on("data", (data) => output += data)
     const started = () => (output.match(/^\w+(?= started$)/gm) ?? []).toSorted()
-    await expect.poll(async () => (await fetch(`http://localhost:${PORT}/ready`)).status, PATIENTLY).toBe(200)
-    const response = fetch(`http://localhost:${PORT}/slow`)
+    await expect.poll(async () => (await fetch(`http://127.0.0.1:${PORT}/ready`)).status, PATIENTLY).toBe(200)
+    const response = fetch(`http://127.0.0.1:${PORT}/slow`)
     await expect.poll(started, PATIENTLY).toEqual(["activity", "invitation", "task"])
 
     const exit = once(child, "exit")
@@ -96,7 +101,7 @@ it(
     const [invitations, tasks, actions, executions] = await inStore(Tenant.transact(Effect.all([
       Invitations.list(),
       Tasks.list(),
-      Admin.durableActions.counts("Show"),
+      Admin.durableActions.counts("Account"),
       Admin.workflows.list()
     ])))
     expect(invitations.items).toMatchObject([{ state: "finished", attempts: 1 }])

@@ -4,8 +4,9 @@ import { once } from "node:events"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { assert, describe, it, onTestFinished } from "vitest"
-import { read, root } from "./documents.ts"
-import { env, openProject, pagesOf, rehearseDeployment } from "./readingPath.ts"
+import { markdownBlocks, read, root } from "./documents.ts"
+import { fileName } from "./programs.ts"
+import { env, openProject, pagesOf, rehearseDeployment, STARTER } from "./readingPath.ts"
 
 const startHost = (cwd: string) => {
   const child = spawn(process.execPath, ["host.ts"], { cwd, env, stdio: ["ignore", "pipe", "inherit"] })
@@ -53,14 +54,20 @@ describe("the path to production", () => {
     "the deployment guide's script prints the documented output on SQLite",
     { timeout: 180_000 },
     async () => {
-      const project = openProject("docs/operations/deploying.md")
+      const project = openProject("docs/operations/deploying.md", "sqlite:rehearsal.db")
       await rehearseDeployment(project)
       const check = project.step("npx effect-dgen deploy check").script
         .replace("npx effect-dgen", `node "${path.join(root, "src/internal/tools/cli/main.ts")}"`)
-        .replace("$DATABASE_URL", "sqlite:tickets.db")
       assert.match(await project.shell(check), /checked 1 states.*\nno findings/)
     }
   )
+
+  it("the pages on stores and deploying show the starter's files as they are", () => {
+    const blocks = ["stores", "deploying"].flatMap((page) => markdownBlocks(`docs/operations/${page}.md`))
+    const listings = blocks.filter(({ language }) => ["ts", "dockerfile"].includes(language))
+    assert.isNotEmpty(listings)
+    for (const block of listings) assert.strictEqual(block.code, read(`${STARTER}/${fileName(block) ?? "Dockerfile"}`))
+  })
 
   it.each(["servers", "jobs", "workflows"])(
     "the path for %s has at most six pages, and leads on to production",

@@ -1,4 +1,5 @@
 /** Starts the application, unless its code would break the stored data. `npm run dev` runs this file on every save. */
+import "./useDevStore.ts"
 import { Effect } from "effect"
 import { Deployment } from "effect-dgen"
 import App from "../src/app.ts"

@@ -5,7 +5,7 @@ import { ReceiptWorker } from "./receipts.ts"
 /** The hosts of servers. With workflows, add `DgenWorkflow.layer()` here. */
 export const Hosts = Layer.mergeAll(AccountHost)
 
-/** The workers, workflows, schedules and projections. At a shutdown, they stop before the hosts. */
+/** The workers, workflows, schedules and projections. They stop before the hosts. */
 export const Workers = Layer.mergeAll(ReceiptWorker)
 
 /** The whole application without the store, which deploys check. */

@@ -19,7 +19,8 @@ const Http = HttpRouter.serve(Layer.merge(ApiRoutes, HealthRoutes)).pipe(
   Layer.provide(Server)
 )
 
-// Merged layers stop together, and before what they are provided with: first HTTP and the workers, then the hosts, then the store.
+// Merged layers stop together, and before the layers that are provided to them.
+// So HTTP and the workers stop first, then the hosts, and then the store.
 Layer.merge(Http, Workers).pipe(
   Layer.provide(Hosts),
   Layer.provide(Store),

@@ -26,13 +26,15 @@ const makePackageJson = (folder: string): object => {
     devEngines: { runtime: { name: "node", version: engines["node"] } },
     scripts: {
       start: "node src/main.ts",
+      // This script refuses a production store before nodemon starts, which would keep running after the refusal.
+      predev: "node dev/useDevStore.ts",
       // On Linux, `node --watch` stops watching a file once an editor or Git has replaced it.
       dev: "nodemon --ext ts --signal SIGTERM --exec node dev/start.ts",
       reset: "node dev/reset.ts",
       test: "node --test",
       // The compiler accepts an effect that never runs, such as a timer without its `yield*`.
       check: "tsc && effect-tsgo diagnostics --project tsconfig.json",
-      dashboard: "effect-dgen dashboard --store sqlite:app.db --tenant app"
+      dashboard: "effect-dgen dashboard --store sqlite:dev.db --tenant app"
     },
     dependencies: { ...tested("@effect/platform-node", "effect"), "effect-dgen": `^${version}`, ...tested("pg") },
     devDependencies: { ...tested("@effect/tsgo", "@types/node", "typescript"), nodemon: "^3.1.15" }
