@@ -186,7 +186,10 @@ interface Options<
    * - Its value must be the same in a retry, so it must not contain the time.
    */
   readonly fromRequest?: Sources | undefined
-  /** Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. */
+  /**
+   * Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. Without
+   * this option, the group ignores an `Idempotency-Key` header, and logs a warning for the first message that has one.
+   */
   readonly idempotencyKey?: IdempotencyKeyFn<Address["Type"], R> | undefined
   /** Timeout for the reply to a call, and for reading a view. Default: 5 seconds. */
   readonly timeout?: Duration.Input | undefined

@@ -174,7 +174,8 @@ const makeServing = (service: ServedDefinition<string, any, unknown>) =>
     Effect.map(Effect.context<Tenant>(), (context): Serving => ({
       service: service as unknown as Serving["service"],
       tenant: Context.pick(CurrentTenant)(context),
-      openSubscriptions: new Map()
+      openSubscriptions: new Map(),
+      warnedGroups: new Set()
     })),
     // The tenant layer closes next, which would fail the subscriptions.
     ({ openSubscriptions }) =>

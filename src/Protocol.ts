@@ -46,10 +46,12 @@ export type {
  *
  * class Overdrawn extends Schema.TaggedError<Overdrawn>()("Overdrawn", { balance: Schema.Int }) {}
  *
+ * const Amount = Schema.Int.check(Schema.isGreaterThan(0))
+ *
  * class Account extends DgenServer.Service<Account>()("Account", {
  *   state: Schema.Int,
  *   messages: {
- *     Draw: DgenServer.call({ payload: { amount: Schema.Int }, success: Schema.Int, error: Overdrawn }),
+ *     Draw: DgenServer.call({ payload: { amount: Amount }, success: Schema.Int, error: Overdrawn }),
  *     Empty: DgenServer.call()
  *   }
  * }) {}

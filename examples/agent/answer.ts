@@ -69,7 +69,8 @@ export const AnswerWorker = Answer.toLayer(Effect.fnUntraced(function*({ tuid })
     const reply: Entry = { id, role: "assistant", text }
     if (transfer === undefined) return yield* save(tuid, "save the reply", reply)
 
-    const deadline = (yield* Clock.currentTimeMillis) + APPROVAL_MILLIS
+    const proposedMillis = yield* Clock.currentTimeMillis
+    const deadline = proposedMillis + APPROVAL_MILLIS
     const mark = (status: NonNullable<Entry["payment"]>["status"]) =>
       save(tuid, `mark ${round} as ${status}`, { ...reply, payment: { transfer, deadline, status } })
     yield* mark("awaiting")
@@ -83,7 +84,7 @@ export const AnswerWorker = Answer.toLayer(Effect.fnUntraced(function*({ tuid })
     })
     // A payment that has begun is completed and recorded, even if the user stops the answer.
     const payment = Effect.uninterruptible(
-      Effect.when(Effect.all([pay(`pay ${round}`, transfer), mark("paid")]), begin)
+      Effect.when(Effect.flatMap(pay(`pay ${round}`, transfer, proposedMillis), mark), begin)
     )
     if (approved.value) yield* payment
   }

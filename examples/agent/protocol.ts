@@ -1,5 +1,5 @@
 /** What the page and the servers share. It imports nothing of Node.js. */
-import { Schema } from "effect"
+import { Effect, Schema } from "effect"
 import * as DgenProxy from "effect-dgen/DgenProxy"
 import * as Protocol from "effect-dgen/Protocol"
 
@@ -18,7 +18,16 @@ export const Entry = Schema.Struct({
   payment: Schema.optionalKey(Schema.Struct({
     transfer: Transfer,
     deadline: Schema.Finite,
-    status: Schema.Literals(["awaiting", "approved", "declined", "expired", "cancelled", "paying", "paid"])
+    status: Schema.Literals([
+      "awaiting",
+      "approved",
+      "declined",
+      "expired",
+      "cancelled",
+      "paying",
+      "paid",
+      "unconfirmed"
+    ])
   }))
 })
 export type Entry = typeof Entry.Type
@@ -52,7 +61,8 @@ export const Rpcs = DgenProxy.toRpcGroup(Protocol.make("Conversation", { message
   views: { state: ConversationState },
   events: Tokens,
   tuid: { schema: ConversationId, toTuid: (id) => id },
-  authorization: "public"
+  authorization: "public",
+  idempotencyKey: DgenProxy.idempotencyKeyFromHeader(Effect.succeed("guest"))
 }).merge(DgenProxy.toRpcGroup(Protocol.make("Organisation", { messages: {} }), {
   views: { state: OrganisationState },
   tuid: { schema: OrganisationId, toTuid: (id) => [id] },

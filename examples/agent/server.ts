@@ -14,7 +14,7 @@ import { ScriptedModel } from "./models/scripted.ts"
 import { Organisation } from "./organisation.ts"
 import { Rpcs } from "./protocol.ts"
 
-const { AGENT_STORE: store = ".data/agent.db", OPENAI_API_KEY, PORT = 3000 } = process.env
+const { AGENT_STORE: store = ".data/agent.db", OPENAI_API_KEY, PORT } = process.env
 
 const Routes = RpcServer.layerHttp({ group: Rpcs, path: "/rpc", protocol: "websocket" }).pipe(
   Layer.provide([
@@ -27,7 +27,7 @@ const Routes = RpcServer.layerHttp({ group: Rpcs, path: "/rpc", protocol: "webso
 
 const Server = NodeHttpServer.layer(createServer, {
   host: "127.0.0.1",
-  port: Number(PORT),
+  port: Number(PORT || 3000),
   websocket: { maxPayload: 1_000_000 },
   gracefulShutdownTimeout: "10 seconds"
 })

@@ -13,6 +13,7 @@ export class Mailer extends Context.Service<Mailer, {
 
 export class Customer extends DgenServer.Service<Customer>()("Customer", {
   hosted: true,
+  tuid: Schema.Tuple([Schema.Literal("customer"), Schema.String]),
   state: Schema.Struct({ orders: Schema.Int }),
   messages: { Order: DgenServer.call({ payload: { item: Schema.String }, success: Schema.Int }) },
   actions: {
@@ -37,7 +38,7 @@ const behaviour = Customer.behaviour({
 const CustomerActions = Customer.layerActions({
   Confirm: Effect.fnUntraced(function*({ item, order }, { id, tuid }) {
     const mailer = yield* Mailer
-    yield* mailer.send({ id, to: String(tuid[1]), text: `order ${order}: ${item}` })
+    yield* Effect.timeout(mailer.send({ id, to: tuid[1], text: `order ${order}: ${item}` }), "30 seconds")
   })
 })
 

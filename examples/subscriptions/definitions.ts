@@ -6,13 +6,17 @@ import { Schema } from "effect"
 import { DgenServer, DgenWorkflow } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 
-const Plan = Schema.Struct({ customer: Schema.String, cents: Schema.Int.check(Schema.isGreaterThan(0)) })
+// An id becomes part of the key of each invoice, whose length is limited.
+const Id = Schema.String.check(Schema.isPattern(/^[\w-]{1,100}$/))
 
-// A failure leaves open whether the card was charged. It therefore stops the execution until an operator retries it.
+const Plan = Schema.Struct({ customer: Id, cents: Schema.Int.check(Schema.isGreaterThan(0)) })
+
+// A failure leaves open whether the card was charged. It therefore stops the execution. The operator asks the provider,
+// and retries the execution only if no charge has arrived. An interrupt instead refunds the charge.
 export const Invoice = Workflow.make("Invoice", {
   payload: { subscription: Schema.String, month: Schema.Int, plan: Plan },
   success: Schema.Literals(["paid", "unpaid"]),
-  error: Schema.Literal("unavailable"),
+  error: DgenWorkflow.NoAnswer,
   idempotencyKey: ({ month, subscription }) => `${subscription}/${month}`
 }).annotate(Workflow.SuspendOnFailure, true)
 
@@ -22,7 +26,7 @@ export class NotFound extends Schema.TaggedError<NotFound>()("NotFound", {}) {}
 /** A customer who returns after a cancellation or a lapse gets a new subscription, with another id. */
 export class Subscription extends DgenServer.Service<Subscription>()("Subscription", {
   hosted: true,
-  tuid: Schema.Tuple([Schema.String]),
+  tuid: Schema.Tuple([Id]),
   state: Schema.NullOr(Schema.Struct({
     plan: Plan,
     status: Schema.Literals(["trial", "active", "pastDue", "lapsed", "cancelled"]),

@@ -18,7 +18,10 @@ const CUSTOMERS = ["ada", "bob", "eve"]
 // Stand-ins for the payment provider and the mail service.
 const emptyCards = new Set<string>()
 const FakePayments = Layer.succeed(Payments, {
-  charge: (_key, customer) => Effect.sync(() => emptyCards.has(customer) ? "declined" : "paid")
+  charge: (key, customer) =>
+    Effect.sync(() => emptyCards.has(customer) ? { _tag: "Declined" } : { _tag: "Paid", chargeId: key }),
+  find: () => Effect.succeedNone,
+  refund: (chargeId) => Console.log(`the charge ${chargeId} is refunded`)
 })
 const FakeMails = Subscription.layerActions({ Remind: ({ customer }) => Console.log(`a reminder goes to ${customer}`) })
 

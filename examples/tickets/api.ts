@@ -1,7 +1,16 @@
-/** The HTTP API of the shows. It is derived from their definition. */
+/** Every endpoint that needs a login. Those of the shows are derived from their definition. */
 import { Context, Effect, Layer, Redacted, Schema } from "effect"
-import { DgenProxy, DgenProxyServer } from "effect-dgen"
-import { HttpApi, HttpApiBuilder, HttpApiError, HttpApiMiddleware, HttpApiSecurity } from "effect/http-api"
+import { DgenProxy, DgenProxyServer, Tenant } from "effect-dgen"
+import {
+  HttpApi,
+  HttpApiBuilder,
+  HttpApiEndpoint,
+  HttpApiError,
+  HttpApiGroup,
+  HttpApiMiddleware,
+  HttpApiSecurity
+} from "effect/http-api"
+import { Order, OrderState } from "./order.ts"
 import { Booking, Show } from "./show.ts"
 
 class User extends Context.Service<User, string>()("User") {}
@@ -29,7 +38,12 @@ export class Api extends HttpApi.make("tickets").add(
     authorization: Login,
     fromRequest: { user: User },
     idempotencyKey: DgenProxy.idempotencyKeyFromHeader(User)
-  }).prefix("/shows")
+  }).prefix("/shows"),
+  HttpApiGroup.make("orders").add(
+    HttpApiEndpoint.get("list", "/orders", {
+      success: Schema.Array(Schema.Struct({ show: Schema.String, id: Schema.String, ...OrderState.fields }))
+    })
+  ).middleware(Login)
 ) {}
 
 const Shows = DgenProxyServer.layerHttpApi(Api, "shows", Show, {
@@ -39,7 +53,14 @@ const Shows = DgenProxyServer.layerHttpApi(Api, "shows", Show, {
   }
 })
 
+const listOrders = Effect.fnUntraced(function*() {
+  const { items } = yield* Effect.orDie(Tenant.transact(Order.list({ prefix: [yield* User], states: true })))
+  return items.flatMap(({ state, tuid: [, show, id] }) => state ? [{ show, id, ...state }] : [])
+})
+
+const Orders = HttpApiBuilder.group(Api, "orders", (handlers) => handlers.handle("list", listOrders))
+
 export const ApiLive = HttpApiBuilder.layer(Api, { openapiPath: "/openapi.json" }).pipe(
-  Layer.provide(Shows),
+  Layer.provide([Shows, Orders]),
   Layer.provide(LoginLive)
 )

@@ -1,32 +1,61 @@
-/** The checkout workflow. It charges the card, waits for the provider's webhook, and tells the show the result. */
-import { Config, Effect, Schedule, Schema } from "effect"
+/**
+ * The checkout workflow. It charges the card, and waits for the provider's webhook. If the checkout fails or is
+ * interrupted, it cancels the charge.
+ */
+import { Config, Effect, Layer, Option, Schedule, Schema } from "effect"
 import { DgenWorkflow } from "effect-dgen"
-import { HttpBody, HttpClient } from "effect/http"
-import { Activity, DurableDeferred } from "effect/workflow"
-import { Checkout, Show } from "./show.ts"
+import { FetchHttpClient, HttpBody, HttpClient, HttpClientResponse } from "effect/http"
+import { DurableDeferred } from "effect/workflow"
+import { Checkout, NotPaid } from "./show.ts"
 
 /** Whether the card was charged. The webhook completes it. */
 export const Paid = DurableDeferred.make("paid", { success: Schema.Boolean })
 
-/** A failed request may have taken effect, so it is repeated until it succeeds. The provider deduplicates it by its `id`. */
-const callProvider = (name: "charge" | "cancel", body: object) =>
-  Activity.make({
-    name,
-    error: Schema.Literal("unavailable"),
-    execute: Effect.gen(function*() {
-      const http = HttpClient.filterStatusOk(yield* HttpClient.HttpClient)
-      yield* http.post(`${yield* Config.String("PROVIDER_URL")}/${name}`, { body: HttpBody.jsonUnsafe(body) })
-    }).pipe(Effect.timeout("10 seconds"), Effect.mapError(() => "unavailable" as const))
-  }).pipe(
-    Activity.retry({ schedule: Schedule.min([Schedule.exponential("100 millis"), Schedule.spaced("2 seconds")]) }),
-    Effect.orDie
-  )
+/** The statuses with which the provider says that it has done nothing. After any other error, it may have charged. */
+const REFUSALS = [400, 402]
 
-export const CheckoutWorker = Checkout.toLayer(Effect.fnUntraced(function*({ card, id, show }) {
-  yield* callProvider("charge", { id: `${show}/${id}`, card, token: yield* DurableDeferred.token(Paid) })
-  const paid = yield* Effect.timeoutOrElse(DurableDeferred.await(Paid), {
-    duration: "10 minutes",
-    orElse: () => Effect.as(callProvider("cancel", { id: `${show}/${id}` }), false)
+/** The provider's record of a charge that it has accepted. */
+const Charge = Schema.Struct({ id: Schema.String })
+
+const charge = Effect.fnUntraced(function*(url: string, order: string, card: string) {
+  const http = HttpClient.filterStatusOk(yield* HttpClient.HttpClient)
+  const body = HttpBody.jsonUnsafe({ order, card, token: yield* DurableDeferred.token(Paid) })
+  yield* DgenWorkflow.compensable({
+    name: "charge",
+    success: Charge,
+    refusal: NotPaid,
+    send: (key) =>
+      http.post(`${url}/charges`, { body, headers: { "idempotency-key": key } }).pipe(
+        Effect.flatMap(HttpClientResponse.schemaBodyJson(Charge)),
+        Effect.mapError((error) =>
+          error._tag === "HttpClientError" && REFUSALS.includes(error.response?.status ?? 0)
+            ? new NotPaid({ reason: error.message })
+            : error
+        )
+      ),
+    find: (key) =>
+      http.get(`${url}/charges`, { urlParams: { key } }).pipe(
+        Effect.flatMap(HttpClientResponse.schemaBodyJson(Schema.Array(Charge))),
+        Effect.map(Option.fromIterable)
+      ),
+    compensate: ({ id }, key) => http.post(`${url}/charges/${id}/cancel`, { headers: { "idempotency-key": key } }),
+    timeout: "10 seconds",
+    // The seats are blocked meanwhile, so the retries end within a few minutes.
+    retry: Schedule.upTo(Schedule.exponential("100 millis"), { times: 10 })
   })
-  yield* DgenWorkflow.activityTx({ name: "settle", execute: Show.castTx("Settle", { id, paid }, { tuid: [show] }) })
-}))
+})
+
+export const CheckoutWorker = Layer.unwrap(Effect.map(
+  Config.String("PROVIDER_URL"),
+  (url) =>
+    Checkout.toLayer(Effect.fnUntraced(function*({ card, id, show }) {
+      yield* charge(url, `${show}/${id}`, card)
+      const paid = yield* Effect.timeoutOption(DurableDeferred.await(Paid), "10 minutes")
+      if (Option.isNone(paid)) return yield* new NotPaid({ reason: "the provider has not reported the charge" })
+      if (!paid.value) return yield* new NotPaid({ reason: "the card was declined" })
+    }))
+)).pipe(
+  Layer.provide(FetchHttpClient.layer),
+  // By default, fetch follows a 301 without the body, and sends the card to any address that a 307 names.
+  Layer.provide(Layer.succeed(FetchHttpClient.RequestInit, { redirect: "manual" }))
+)

@@ -16,11 +16,18 @@ import { once } from "node:events"
 import { makeProvider } from "./provider.ts"
 
 const count = /^postgres(ql)?:/.test(process.env["TICKETS_STORE"] ?? "") ? 3 : 1
-const port = Number(process.env["PORT"] ?? 3000)
+const port = Number(process.env["PORT"] || 3000)
 const secret = randomUUID()
 const children: Array<ChildProcess> = []
 const urls: Array<string> = []
 let isStopping = false
+
+const stop = async (exitCode: number) => {
+  if (isStopping) return
+  isStopping = true
+  await Promise.all(children.map((child) => child.kill() && once(child, "exit")))
+  process.exit(exitCode)
+}
 
 const supervise = (index: number, provider: string): void => {
   const env = { ...process.env, PORT: `${port && port + index}`, PROVIDER_URL: provider, WEBHOOK_SECRET: secret }
@@ -32,6 +39,8 @@ const supervise = (index: number, provider: string): void => {
   })
   child.once("exit", (code, signal) => {
     console.log(`process ${index + 1} ended with ${signal ?? code}`)
+    // A process that has never served has a wrong setting, which a restart does not repair.
+    if (signal === null && urls[index] === undefined) return void stop(1)
     setTimeout(() => isStopping || supervise(index, provider), 500)
   })
 }
@@ -43,6 +52,4 @@ serve({ fetch, hostname: "127.0.0.1", port: 0 }, ({ port }) => {
 })
 
 await Promise.race([once(process, "SIGINT"), once(process, "SIGTERM")])
-isStopping = true
-await Promise.all(children.map((child) => child.kill() && once(child, "exit")))
-process.exit(0)
+await stop(0)

@@ -2,11 +2,16 @@
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
+export const OrderState = Schema.Struct({
+  seats: Schema.Array(Schema.Int),
+  status: Schema.Literals(["paying", "paid", "failed"])
+})
+
 export class Order extends DgenServer.Service<Order>()("Order", {
   hosted: true,
   // The user, the show and the booking. The user comes first, so a prefix lists a user's orders.
   tuid: Schema.Tuple([Schema.String, Schema.String, Schema.String]),
-  state: Schema.Struct({ seats: Schema.Array(Schema.Int), status: Schema.Literals(["paying", "paid", "failed"]) }),
+  state: OrderState,
   messages: {
     Open: DgenServer.call({ payload: { seats: Schema.Array(Schema.Int) }, transactional: true }),
     Close: DgenServer.call({ payload: { paid: Schema.Boolean }, transactional: true })

@@ -6,8 +6,8 @@ import { Hono } from "hono"
 import { setTimeout } from "node:timers/promises"
 
 export const makeProvider = (secret: string, webhookUrl: () => string) => {
-  /** Whether each payment was charged, by its id. */
-  const charges = new Map<string, boolean>()
+  /** The id of a charge is its index. */
+  const charges: Array<{ id: string; key: string | undefined; order: string; paid: boolean }> = []
 
   const report = async (body: string): Promise<void> => {
     await setTimeout(Math.random() * 500)
@@ -16,18 +16,21 @@ export const makeProvider = (secret: string, webhookUrl: () => string) => {
   }
 
   return new Hono()
-    .post("/charge", async (c) => {
-      const { card, id, token } = await c.req.json<{ card: string; id: string; token: string }>()
+    .post("/charges", async (c) => {
+      const { card, order, token } = await c.req.json<{ card: string; order: string; token: string }>()
       if (Math.random() < 1 / 6) return c.body(null, 503)
-      if (!charges.has(id)) {
-        charges.set(id, card !== "stolen")
-        void report(JSON.stringify({ token, paid: charges.get(id) }))
+      const key = c.req.header("idempotency-key")
+      let charge = charges.find((charge) => charge.key === key)
+      if (charge === undefined) {
+        charges.push(charge = { id: `${charges.length}`, key, order, paid: card !== "stolen" })
+        void report(JSON.stringify({ token, paid: charge.paid }))
       }
-      return c.body(null, Math.random() < 1 / 5 ? 504 : 202)
+      return Math.random() < 1 / 5 ? c.body(null, 504) : c.json(charge, 202)
     })
-    .post("/cancel", async (c) => {
-      charges.set((await c.req.json<{ id: string }>()).id, false)
+    .get("/charges", (c) => c.json(charges.filter(({ key }) => key === c.req.query("key"))))
+    .post("/charges/:id/cancel", (c) => {
+      charges[Number(c.req.param("id"))]!.paid = false
       return c.body(null, 204)
     })
-    .get("/charged", (c) => c.json([...charges].flatMap(([id, paid]) => paid ? [id] : [])))
+    .get("/charged", (c) => c.json(charges.flatMap(({ order, paid }) => paid ? [order] : [])))
 }

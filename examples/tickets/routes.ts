@@ -2,22 +2,22 @@
 import { DgenPromise } from "effect-dgen/promise"
 import { Hono } from "hono"
 import { bodyLimit } from "hono/body-limit"
+import { timingSafeEqual } from "hono/utils/buffer"
 import { readFile } from "node:fs/promises"
 import { dgen } from "./app.ts"
 import { Paid } from "./checkout.ts"
-import { Order } from "./order.ts"
 import { Checkout } from "./show.ts"
+
+const secret = process.env["WEBHOOK_SECRET"]
+if (!secret) throw new Error("Set WEBHOOK_SECRET to the secret that the payment provider sends with its reports.")
 
 export const routes = new Hono()
   .get("/", async (c) => c.html(await readFile(new URL("index.html", import.meta.url), "utf8")))
-  .get("/orders", async (c) => {
-    const { items } = await dgen.transact(Order.list({ prefix: [c.req.query("user") ?? ""], states: true }))
-    return c.json(items.map(({ state, tuid: [, show, id] }) => ({ show, id, ...state })))
-  })
   .post("/webhook", bodyLimit({ maxSize: 1_000_000, onError: (c) => c.body(null, 413) }), async (c) => {
-    if (c.req.header("secret") !== process.env["WEBHOOK_SECRET"]) return c.body(null, 401)
-    const { paid, token } = await c.req.json<{ paid: boolean; token: string }>()
-    await dgen.workflow(Checkout).succeed(Paid, { token, value: paid })
+    if (!await timingSafeEqual(c.req.header("secret") ?? "", secret)) return c.body(null, 401)
+    const report = await c.req.json().catch(() => undefined)
+    if (typeof report?.token !== "string" || typeof report.paid !== "boolean") return c.body(null, 400)
+    await dgen.workflow(Checkout).succeed(Paid, { token: report.token, value: report.paid })
     return c.body(null, 204)
   })
   .onError((error) => {

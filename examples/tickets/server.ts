@@ -2,7 +2,7 @@
 import { NodeHttpServer } from "@effect/platform-node"
 import { Effect, Layer } from "effect"
 import { DgenProxyServer } from "effect-dgen"
-import { FetchHttpClient, HttpEffect, HttpRouter, HttpServer } from "effect/http"
+import { HttpEffect, HttpRouter, HttpServer } from "effect/http"
 import { once } from "node:events"
 import { createServer } from "node:http"
 import { ApiLive } from "./api.ts"
@@ -18,14 +18,14 @@ const HttpLive = HttpRouter.serve(Layer.merge(ApiLive, HonoLive), { disableLogge
   Layer.provide(
     NodeHttpServer.layer(createServer, {
       host: "127.0.0.1",
-      port: Number(process.env["PORT"]),
+      port: Number(process.env["PORT"] || 3000),
       gracefulShutdownTimeout: "10 seconds"
     })
   )
 )
 
 // The HTTP server and the worker stop together. The disposal then stops the host and the engine that they use.
-const Service = Layer.merge(HttpLive, Layer.provide(CheckoutWorker, FetchHttpClient.layer))
+const Service = Layer.merge(HttpLive, CheckoutWorker)
 
 const shutdown = once(process, "SIGTERM")
 await dgen.run(Effect.provide(Effect.promise(() => shutdown), Service))

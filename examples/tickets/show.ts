@@ -18,9 +18,14 @@ export const Booking = Schema.Struct({
 
 export class SeatTaken extends Schema.TaggedError<SeatTaken>()("SeatTaken", {}) {}
 export class NotHeld extends Schema.TaggedError<NotHeld>()("NotHeld", {}) {}
+export class NotPaid extends Schema.TaggedError<NotPaid>()("NotPaid", { reason: Schema.String }) {}
+
+/** The provider's token for a card. */
+const Card = Schema.String.check(Schema.isPattern(/^\w{1,100}$/))
 
 export const Checkout = Workflow.make("Checkout", {
-  payload: { show: Schema.String, id: Schema.String, card: Schema.String },
+  payload: { show: Schema.String, id: Schema.String, card: Card },
+  error: Schema.Union([NotPaid, DgenWorkflow.NoAnswer]),
   idempotencyKey: ({ id, show }) => `${show}/${id}`
 })
 
@@ -33,8 +38,8 @@ export class Show extends DgenServer.Service<Show>()("Show", {
   messages: {
     Hold: DgenServer.call({ payload: { user, seats }, success: id, error: SeatTaken }),
     Expire: DgenServer.cast({ payload: { id } }),
-    Buy: DgenServer.call({ payload: { user, id, card: Schema.String }, error: NotHeld }),
-    Settle: DgenServer.cast({ payload: { id, paid: Schema.Boolean } })
+    Buy: DgenServer.call({ payload: { user, id, card: Card }, error: NotHeld }),
+    Settle: DgenServer.cast({ payload: DgenWorkflow.Ended(Checkout) })
   }
 }) {}
 
@@ -54,13 +59,18 @@ export const show = Show.behaviour({
       if (booking?.user !== user || booking.status !== "held") return yield* new NotHeld()
       yield* Show.cancelTimerSelfTx(id)
       yield* order.callTx("Open", { seats: booking.seats }, { tuid: [user, show, id] })
-      yield* DgenWorkflow.startTx(Checkout, { show, id, card })
+      const onEnd = Show.continuation("Settle", { tuid: [show] })
+      yield* DgenWorkflow.startTx(Checkout, { show, id, card }, { onEnd })
       return DgenServer.reply(undefined, bookings.with(index, { ...booking, status: "paying" }))
     }),
-    Settle: Effect.fnUntraced(function*({ id, paid }, bookings, { tuid: [show] }) {
-      const index = bookings.findIndex((booking) => booking.id === id)
-      const booking = bookings[index]!
-      yield* order.callTx("Close", { paid }, { tuid: [booking.user, show, id] })
+    // This message arrives however the checkout ends. One that has not succeeded has cancelled its charge, unless an
+    // operator has removed it or given that up.
+    Settle: Effect.fnUntraced(function*({ key, outcome }, bookings, { tuid: [show] }) {
+      const index = bookings.findIndex(({ id }) => key === `${show}/${id}`)
+      const booking = bookings[index]
+      if (booking?.status !== "paying") return DgenServer.noReply(bookings)
+      const paid = outcome._tag === "Succeeded"
+      yield* order.callTx("Close", { paid }, { tuid: [booking.user, show, booking.id] })
       return DgenServer.noReply(
         paid ? bookings.with(index, { ...booking, status: "sold" }) : bookings.toSpliced(index, 1)
       )

@@ -116,8 +116,8 @@ const serve = async (...args: Array<string>) => {
   const base = `http://127.0.0.1:${PORT}/shop`
   const get = (url: string) => fetch(new URL(url, base), { headers: { cookie: "session=ada" } })
   const text = async (url: string) => (await get(url)).text()
-  const take = async (item: string, count: unknown) => {
-    const response = await fetch(`${base}/stock/${item}`, { method: "POST", body: JSON.stringify({ count }) })
+  const take = async (item: string, count: unknown, headers: Record<string, string> = {}) => {
+    const response = await fetch(`${base}/stock/${item}`, { method: "POST", headers, body: JSON.stringify({ count }) })
     return response.ok ? response.json() : response.status
   }
   await expect.poll(() => take("ready", 0), PATIENTLY).toBe(10)
@@ -139,6 +139,8 @@ it("a production build of the recipe serves routes, pages and the dashboard, and
   expect(fs.existsSync(path.join(cwd, "shop.db"))).toBe(false)
   const { base, get, take, text } = await serve(NEXT, "start", "--hostname", "127.0.0.1")
   expect([await take("apples", 3), await take("apples", 8), await take("apples", "x")]).toEqual([7, 409, 400])
+  const key = { "Idempotency-Key": "order-1" }
+  expect([await take("pears", 3, key), await take("pears", 3, key)]).toEqual([7, 7])
   expect(await text("/shop")).toContain("<output>7</output>")
   expect(await text("/shop/job")).toContain("<output>ada,nobody,ada</output>")
   await expectSwappedSecrets(text)

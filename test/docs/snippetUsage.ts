@@ -96,15 +96,6 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))",
     startAgain: "await Effect.runPromise(Effect.provide(startAgain, Engine))"
   },
-  "docs/guides/actions.md": {
-    invoice: `await $run(Effect.gen(function*() {
-      for (const [cents, status] of [[1, "paid"], [50_001, "failed"]]) {
-        const client = yield* Invoice.client({ tuid: [cents] })
-        yield* Effect.andThen(client.cast("Pay", { cents }), $idle)
-        $equal((yield* client.state).split(":")[0], status)
-      }
-    }), Layer.provide(Invoice.layerHost(invoice), InvoiceActions))`
-  },
   "docs/guides/servers.md": {
     report: "await $run(report, Store)"
   },
@@ -133,6 +124,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
         await take('{"count":1}'),
         await take('{"count":11}'),
         await take("{}"),
+        await take("{"),
         await take('{"count":1}'.padEnd(1_000_001)),
         await take('{"count":1}', { cookie: "session=ada", origin: "http://localhost:8080" }),
         await take('{"count":1}', { cookie: "session=ada", origin: "http://localhost" })
@@ -140,10 +132,21 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const live = (await app.request("/stock/plums/live")).body!.getReader()
       await live.read()
       await live.cancel()
-      if (statuses !== "200,409,400,413,403,200") throw new Error(statuses)`
+      if (statuses !== "200,409,400,400,413,403,200") throw new Error(statuses)`
   },
   "docs/guides/rpc-and-http.md": {
-    RoomsLive: "await $start(Layer.provide(RoomsLive, LoginLive))",
+    RoomsLive: `const Routes = Layer.provide(Layer.provide(HttpApiBuilder.layer(RoomApi), RoomsLive), LoginLive)
+      const Served = Layer.provideMerge(HttpRouter.serve(Routes, { disableLogger: true }), NodeHttpServer.layerTest)
+      await $run(Effect.gen(function*() {
+        const transformClient = HttpClient.mapRequest(HttpClientRequest.bearerToken("token-of-ada"))
+        const { rooms } = yield* HttpApiClient.make(RoomApi, { transformClient })
+        const say = DgenProxy.withIdempotencyKey(rooms.Say({ params: { tuid: "a" }, payload: { text: "hi" } }), "1")
+        yield* Effect.all([say, say, $idle])
+        $equal(yield* rooms.mine({ params: { tuid: "a" } }), ["hi"])
+      }), Layer.provide(Served, Room.layerHost(Room.behaviour({
+        init: Effect.succeed([]),
+        handlers: { Say: (line, lines) => DgenServer.noReply([...lines, line]) }
+      }))))`,
     RpcLive: `const request = (bytes: number) => {
         const payload = { tuid: 1, payload: { sku: "x".repeat(bytes) } }
         return JSON.stringify({ _tag: "Request", id: "1", tag: "Cart.Add", payload, headers: [] }) + "\\n"

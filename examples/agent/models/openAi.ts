@@ -84,4 +84,8 @@ const make = Effect.gen(function*() {
   return yield* LanguageModel.make({ streamText, generateText: () => Effect.die("this model only streams") })
 })
 
-export const OpenAiModel = Layer.provide(Layer.effect(LanguageModel.LanguageModel, make), FetchHttpClient.layer)
+export const OpenAiModel = Layer.effect(LanguageModel.LanguageModel, make).pipe(
+  Layer.provide(FetchHttpClient.layer),
+  // By default, fetch would send the transcript to any address that a redirect names.
+  Layer.provide(Layer.succeed(FetchHttpClient.RequestInit, { redirect: "manual" }))
+)

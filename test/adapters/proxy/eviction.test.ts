@@ -17,7 +17,12 @@ const BATCH_BYTES = 100_000
 const pullBatch = Effect.gen(function*() {
   const exposure = Context.getUnsafe(Rpcs.requests.get("Room.textChanges")!.annotations, Exposed)
   const pull = yield* subscribe(
-    { service: Room as never, tenant: yield* Effect.context<Tenant.Tenant>(), openSubscriptions: new Map() },
+    {
+      service: Room as never,
+      tenant: yield* Effect.context<Tenant.Tenant>(),
+      openSubscriptions: new Map(),
+      warnedGroups: new Set()
+    },
     { ...exposure, limits: { ...exposure.limits, maxSubscriptionBytes: BATCH_BYTES } },
     { address: "a", headers: {} } as never,
     () => Effect.succeed(() => Effect.succeed({ elements: [{ json: "x".repeat(BATCH_BYTES) }] }))

@@ -8,16 +8,18 @@ import { Conversation, conversation } from "../../../examples/agent/conversation
 import { OpenAiModel } from "../../../examples/agent/models/openAi.ts"
 import { ScriptedModel } from "../../../examples/agent/models/scripted.ts"
 import { Organisation, organisation } from "../../../examples/agent/organisation.ts"
-import { type ConversationState, TOKEN_BUDGET } from "../../../examples/agent/protocol.ts"
+import { type ConversationState, publicMessages, TOKEN_BUDGET } from "../../../examples/agent/protocol.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { startProcess } from "../../workflows/support.ts"
+import { makeProvider } from "../fakeProvider.ts"
+import { downtime, payloadsOf } from "../scenario.ts"
 
 const tuid = ["acme", "test"] as const
 
 const Store = Layer.provideMerge(Tenant.layer(["agent"]), MemoryBackend.layer)
 
 const test = (title: string, body: Effect.Effect<void, unknown, Layer.Success<typeof Store> | Scope.Scope>) =>
-  itVirtual(title, () => body.pipe(Effect.scoped, Effect.provide([Store, Logger.layer([])])), "20 minutes")
+  itVirtual(title, () => body.pipe(Effect.scoped, Effect.provide([Store, Logger.layer([])])), "5000 minutes")
 
 const start = Effect.fnUntraced(function*(model: typeof OpenAiModel = ScriptedModel) {
   const payments: Array<string> = []
@@ -166,5 +168,48 @@ test(
     const [asked, answered] = requests[2].messages.slice(-2)
     assert.deepStrictEqual(answered, { role: "tool", tool_call_id: asked.tool_calls[0].id, content: `"paid"` })
     assert.hasAllKeys(requests[0].tools[0].function.parameters.properties, ["to", "cents"])
+  })
+)
+
+test(
+  "the agent does not repeat a payment after the bank may have forgotten its key",
+  Effect.gen(function*() {
+    const { ask, decide, payments, startWorker, transcript, worker } = yield* start()
+    yield* Effect.all([ask("pay 5 to Ada"), decide(true), Effect.sleep("1 second")])
+    worker.store.isDown = true
+    yield* Effect.andThen(downtime("13 hours"), startWorker)
+    assert.strictEqual((yield* transcript)[1], "unconfirmed")
+    assert.lengthOf(payments, 1)
+  })
+)
+
+for (const answer of [400, 307, "hangs", "is late"] as const) {
+  test(
+    `the agent ends its answer, and follows no redirect, if the model's provider always answers "${answer}"`,
+    Effect.gen(function*() {
+      const { fetch, redirectsFollowed } = yield* makeProvider(answer)
+      const config = ConfigProvider.layer(ConfigProvider.fromUnknown({ OPENAI_API_KEY: "key" }))
+      const { ask, transcript } = yield* start(
+        Layer.provide(OpenAiModel, [config, Layer.succeed(FetchHttpClient.Fetch, fetch)])
+      )
+      yield* ask("hello")
+      assert.deepStrictEqual([yield* transcript, redirectsFollowed()], [["hello", "The model is unavailable."], 0])
+    })
+  )
+}
+
+test(
+  "the agent answers or refuses each generated request that is sent twice, and pays nothing",
+  Effect.gen(function*() {
+    const { payments, transcript } = yield* start()
+    const client = yield* Conversation.client({ tuid })
+    for (const tag of ["Ask", "Decide", "Stop"] as const) {
+      for (const payload of yield* payloadsOf(publicMessages[tag].payload)) {
+        const send = Effect.catchTag(client.call(tag as "Ask", payload), "Refused", () => Effect.void)
+        yield* Effect.all([send, send, transcript])
+      }
+    }
+    assert.notInclude(yield* transcript, "Something went wrong.")
+    assert.deepStrictEqual(payments, [])
   })
 )

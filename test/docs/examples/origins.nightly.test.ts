@@ -16,7 +16,7 @@ useBrowser()
 const start = Effect.fnUntraced(function*(file: string) {
   const port = yield* Effect.promise(freePort)
   const url = `http://127.0.0.1:${port}`
-  const env = { ...process.env, PORT: `${port}`, PROVIDER_URL: url, OPENAI_API_KEY: "" }
+  const env = { ...process.env, PORT: `${port}`, PROVIDER_URL: url, WEBHOOK_SECRET: "secret", OPENAI_API_KEY: "" }
   const child = spawn(process.execPath, [path.join(root, file)], { cwd: temporaryFolder(), env, stdio: "ignore" })
   const exited = once(child, "exit")
   yield* Effect.addFinalizer(() => browse(() => (child.kill("SIGKILL"), exited)))

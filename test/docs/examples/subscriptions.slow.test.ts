@@ -1,12 +1,14 @@
 /** Checks what `examples/subscriptions` charges, against a calendar and a ledger that share no code with it. */
 import { assert, it } from "@effect/vitest"
-import { Array, Clock, Effect, Layer, Logger, Stream } from "effect"
+import { Array, Clock, Effect, Layer, Logger, Option, Stream } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { Invoice, Subscription } from "../../../examples/subscriptions/definitions.ts"
 import { InvoiceWorker, Payments } from "../../../examples/subscriptions/invoice.ts"
 import { SubscriptionHost } from "../../../examples/subscriptions/subscription.ts"
+import { type Behaviour, makeProvider } from "../fakeProvider.ts"
+import { downtime, payloadsOf, runFor, scenario } from "../scenario.ts"
 
 // Days are counted from 0 on 1 January of the leap year 2028.
 const START = Date.parse("2028-01-01")
@@ -41,8 +43,11 @@ const makeShop = (customers: ReadonlyArray<Customer>) => {
       const answer = answers.get(key) ?? (isDeclined?.(day) ? "declined" : "paid")
       answers.set(key, answer)
       if (answer === "paid" && !isRepeated) charges.push({ id, day, cents })
-      return losesAnswer?.({ day, isRepeated }) ? yield* Effect.never : answer
-    })
+      if (losesAnswer?.({ day, isRepeated })) return yield* Effect.never
+      return answer === "paid" ? { _tag: "Paid", chargeId: key } as const : { _tag: "Declined" } as const
+    }),
+    find: () => Effect.die("no invoice of these tests is undone"),
+    refund: () => Effect.die("no invoice of these tests is undone")
   })
   const Mails = Subscription.layerActions({
     Remind: ({ customer }) => Effect.sync(() => void reminders.push(customer))
@@ -145,7 +150,6 @@ test("50 customers are charged what they owe for a year, on the right days, with
 /** Ada's invoices are due on 15 January, 15 February and 15 March, which are the days 14, 45 and 74. */
 const ada: Customer = { id: "ada", cents: 900, signupDay: 0 }
 const daysOf = (charges: ReadonlyArray<{ readonly day: number }>) => charges.map(({ day }) => day)
-const firstInvoice = Invoice.executionId({ subscription: "ada", month: 1, plan: { customer: "ada", cents: 900 } })
 
 test("a charge whose answer arrives after a cancellation is recorded, and is the last", function*() {
   const { App, charges } = makeShop([{ ...ada, losesAnswer: ({ isRepeated }) => !isRepeated }])
@@ -175,21 +179,81 @@ test("each renewal that a downtime has missed is charged once, and later ones ke
   assert.deepStrictEqual(daysOf(charges), [50, 50, 74])
 })
 
-test("a long outage of the provider stops the invoice, and an operator's retry does not charge again", function*() {
-  const { App, charges } = makeShop([{ ...ada, losesAnswer: ({ day }) => day === 14 }])
-  yield* Effect.provide(Effect.all([subscribe(ada), goTo(15)]), App)
-  assert.deepStrictEqual(yield* historyOf(ada), ["subscribed"])
-  assert.lengthOf((yield* Admin.tenants.problems()).items, 1)
-  yield* Tenant.transact(Admin.workflows.retry("Invoice", yield* firstInvoice, { from: "charge 1" }))
-  yield* Effect.provide(goTo(50), App)
-  assert.deepStrictEqual(daysOf(charges), [14, 45])
-  assert.deepStrictEqual(yield* historyOf(ada), ["subscribed", "paid", "paid"])
-})
-
 test("a second signup is refused, and does not extend the trial", function*() {
   const { App, charges } = makeShop([ada])
   yield* Effect.provide(Effect.all([subscribe(ada), goTo(10)]), App)
   assert.strictEqual((yield* Effect.provide(Effect.flip(subscribe(ada)), App))._tag, "AlreadyExists")
   yield* Effect.provide(goTo(30), App)
   assert.deepStrictEqual(daysOf(charges), [14])
+})
+
+/** Subscribes Ada, lets her trial pass, and returns the application with a provider that forgets its keys. */
+const withProvider = Effect.fnUntraced(function*(...script: ReadonlyArray<Behaviour>) {
+  const provider = yield* makeProvider(...script)
+  const paid = (chargeId: string) => ({ _tag: "Paid", chargeId }) as const
+  const Provider = Layer.succeed(Payments, {
+    charge: (key) => Effect.map(provider.charge(key), (id) => id ? paid(id) : { _tag: "Declined" as const }),
+    find: (key) => Effect.map(provider.find(key), (id) => Option.map(Option.fromUndefinedOr(id), paid)),
+    refund: provider.refund
+  })
+  const Host = Layer.provide(SubscriptionHost, Subscription.layerActions({ Remind: () => Effect.void }))
+  yield* Effect.provide(subscribe(ada), Host)
+  yield* downtime("14 days")
+  const id = yield* Invoice.executionId({ subscription: "ada", month: 1, plan: { customer: "ada", cents: 900 } })
+  return { App: Layer.merge(Host, Layer.provide(InvoiceWorker, [Provider, DgenWorkflow.layer()])), id, provider }
+})
+
+for (const first of [307, "hangs", "is late"] as const) {
+  scenario(`an invoice is charged once after the answer "${first}"`, function*() {
+    const { App, provider } = yield* withProvider(first, "accepts")
+    yield* runFor(App, "5 minutes")
+    assert.deepStrictEqual([yield* historyOf(ada), provider.charged()], [["subscribed", "paid"], 1])
+  })
+}
+
+scenario("a decline after a 503 is reported, and does not stop the invoice", function*() {
+  yield* runFor((yield* withProvider(503, 400)).App, "5 minutes")
+  assert.deepStrictEqual(yield* historyOf(ada), ["subscribed", "declined"])
+  assert.isEmpty((yield* Admin.tenants.problems()).items)
+})
+
+scenario("a charge whose answer was lost is not repeated a day later, and an interrupt refunds it", function*() {
+  const { App, id, provider } = yield* withProvider("hangs", "accepts")
+  yield* Effect.all([runFor(App, "40 seconds"), downtime("25 hours"), runFor(App, "5 minutes")])
+  assert.lengthOf((yield* Admin.tenants.problems()).items, 1)
+  const refusal = yield* Effect.flip(Tenant.transact(Admin.workflows.retry("Invoice", id, { from: "charge 1" })))
+  assert.strictEqual(refusal._tag, "OperationRefused")
+  assert.lengthOf(provider.requests, 1)
+  yield* Tenant.transact(DgenWorkflow.interruptTx(Invoice, id))
+  yield* runFor(App, "5 minutes")
+  assert.deepStrictEqual([yield* historyOf(ada), provider.charged()], [["subscribed", "unpaid"], 0])
+})
+
+scenario("a long outage of the provider stops the invoice, until an operator forces a retry", function*() {
+  const { App, id, provider } = yield* withProvider(...Array.replicate(503 as const, 10), "accepts")
+  yield* runFor(App, "9 hours")
+  assert.deepStrictEqual(yield* historyOf(ada), ["subscribed"])
+  assert.lengthOf((yield* Admin.tenants.problems()).items, 1)
+  yield* Tenant.transact(Admin.workflows.retry("Invoice", id, { from: "charge 1", force: true }))
+  yield* runFor(App, "5 minutes")
+  assert.deepStrictEqual([yield* historyOf(ada), provider.charged()], [["subscribed", "paid"], 1])
+})
+
+scenario("each generated plan that is sent twice is charged once", function*() {
+  const { App, provider } = yield* withProvider("accepts")
+  const plans = yield* payloadsOf(Invoice.payloadSchema.fields.plan)
+  const signUp = Effect.forEach(
+    plans,
+    (plan, index) =>
+      Effect.flatMap(
+        Subscription.client({ tuid: [`${index}`] }),
+        (client) => Effect.result(client.call("Subscribe", plan))
+      )
+  )
+  yield* Effect.all([
+    Effect.provide(Effect.all([signUp, signUp]), App),
+    downtime("14 days"),
+    runFor(App, "5 minutes")
+  ])
+  assert.strictEqual(provider.charged(), plans.length + 1)
 })

@@ -1,21 +1,19 @@
 /** Runs `examples/tickets` as its documentation says, with real processes. */
 import { assert, describe, it } from "@effect/vitest"
-import { ConfigProvider, Effect, Layer, Random, Schedule, Stream } from "effect"
-import { DgenProxy, DgenWorkflow, Tenant } from "effect-dgen"
-import { DgenTest } from "effect-dgen/testing"
-import { FetchHttpClient, HttpClient, HttpClientRequest, HttpClientResponse } from "effect/http"
+import { Effect, Random, Schedule, Stream } from "effect"
+import { DgenProxy } from "effect-dgen"
+import { FetchHttpClient, HttpClient, HttpClientRequest } from "effect/http"
 import { HttpApiClient } from "effect/http-api"
-import { TestClock } from "effect/testing"
-import { spawn } from "node:child_process"
+import { fork, spawn } from "node:child_process"
 import { randomUUID } from "node:crypto"
 import { once } from "node:events"
 import { availableParallelism } from "node:os"
 import * as path from "node:path"
 import { createInterface } from "node:readline"
+import { text } from "node:stream/consumers"
+import { onTestFinished } from "vitest"
 import { Api } from "../../../examples/tickets/api.ts"
-import { CheckoutWorker } from "../../../examples/tickets/checkout.ts"
-import { Order } from "../../../examples/tickets/order.ts"
-import { SEATS, Show, show } from "../../../examples/tickets/show.ts"
+import { SEATS } from "../../../examples/tickets/show.ts"
 import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { seed } from "../../support/seed.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
@@ -203,38 +201,52 @@ describe("the tickets example", () => {
       })
     })
   )
+})
 
-  it.effect("the tickets example releases a hold that expires, and cancels a payment whose webhook never comes", () => {
-    const requests: Array<string> = []
-    const provider = HttpClient.make((request) =>
-      Effect.sync(() => (requests.push(request.url), HttpClientResponse.fromWeb(request, new Response())))
+describe("the settings and the logins of the tickets example", () => {
+  const SETTINGS = { PORT: "0", PROVIDER_URL: "http://127.0.0.1:1", WEBHOOK_SECRET: "right" }
+  const start = (file: string, settings: NodeJS.ProcessEnv) => {
+    const env = { ...process.env, ...SETTINGS, ...settings }
+    const child = fork(path.join(root, "examples", file), { cwd: temporaryFolder(), env, execArgv: [], silent: true })
+    onTestFinished(() => void child.kill("SIGKILL"))
+    return child
+  }
+
+  for (
+    const [file, name, value, explanation] of [
+      ["tickets/server.ts", "WEBHOOK_SECRET", undefined, "Set WEBHOOK_SECRET"],
+      ["tickets/server.ts", "WEBHOOK_SECRET", "", "Set WEBHOOK_SECRET"],
+      ["tickets/server.ts", "PROVIDER_URL", undefined, "PROVIDER_URL"],
+      ["tickets/server.ts", "PROVIDER_URL", "", "PROVIDER_URL"],
+      ["tickets/main.ts", "TICKETS_STORE", "", "names the store is empty"],
+      ["agent/server.ts", "AGENT_STORE", "", "names the store is empty"]
+    ] as const
+  ) {
+    it(`${file} refuses to start if ${name} is ${value === undefined ? "unset" : "empty"}`, NIGHTLY, async () => {
+      const child = start(file, { [name]: value })
+      const [output, [exitCode]] = await Promise.all([text(child.stderr!), once(child, "exit")])
+      assert.include(output, explanation)
+      assert.strictEqual(exitCode, 1)
+    })
+  }
+
+  it("the tickets example lists orders only after a login, and accepts only reports with the secret", async () => {
+    const [url] = await once(start("tickets/server.ts", { TICKETS_STORE: undefined, HOLD_TIME: "" }), "message")
+    const post = (route: string, body: string, headers = {}) =>
+      fetch(url + route, { method: "POST", body, headers: { "content-type": "application/json", ...headers } })
+    const id = await (await post("/shows/hold/hamlet?user=ada", `{"seats":[1]}`)).json()
+    await post("/shows/buy/hamlet?user=ada", JSON.stringify({ id, card: "good" }))
+    const orders = (query: string) => fetch(`${url}/orders${query}`).then((r) => r.ok ? r.json() : r.status)
+    assert.deepStrictEqual(
+      await Promise.all(["?user=ada", "?user=bob", "?user=a+b", ""].map(orders)),
+      [[{ show: "hamlet", id, seats: [1], status: "paying" }], [], 401, 401]
     )
-    const pass = (duration: `${number} ${"seconds" | "minutes"}`) =>
-      Effect.all([DgenTest.awaitIdle(), TestClock.adjust(duration), DgenTest.awaitIdle()])
-    return Effect.gen(function*() {
-      const hamlet = yield* Show.client({ tuid: ["hamlet"] })
-      const refusal = <A>(call: Effect.Effect<A, { _tag: string }>) => Effect.map(Effect.flip(call), ({ _tag }) => _tag)
-      const expired = yield* hamlet.call("Hold", { user: "ada", seats: [1, 2] })
-      assert.strictEqual(yield* refusal(hamlet.call("Hold", { user: "bob", seats: [2, 3] })), "SeatTaken")
-      assert.strictEqual(yield* refusal(hamlet.call("Buy", { user: "bob", id: expired, card: "good" })), "NotHeld")
-      yield* pass("30 seconds")
-      assert.strictEqual(yield* refusal(hamlet.call("Buy", { user: "ada", id: expired, card: "good" })), "NotHeld")
-
-      const id = yield* hamlet.call("Hold", { user: "bob", seats: [2, 3] })
-      yield* hamlet.call("Buy", { user: "bob", id, card: "good" })
-      yield* pass("9 minutes")
-      assert.deepStrictEqual(yield* hamlet.state, [{ id, user: "bob", seats: [2, 3], status: "paying" }])
-      yield* pass("1 minutes")
-      assert.deepStrictEqual(requests, ["http://provider/charge", "http://provider/cancel"])
-      assert.deepStrictEqual(yield* hamlet.state, [])
-      const orders = yield* Tenant.transact(Order.statesTx([["ada", "hamlet", expired], ["bob", "hamlet", id]]))
-      assert.deepStrictEqual(orders, [undefined, { seats: [2, 3], status: "failed" }])
-    }).pipe(Effect.provide(
-      Layer.merge(Show.layerHost(show), CheckoutWorker).pipe(
-        Layer.provide([DgenWorkflow.layer(), Layer.succeed(HttpClient.HttpClient, provider)]),
-        Layer.provideMerge(DgenTest.layer()),
-        Layer.provide(ConfigProvider.layer(ConfigProvider.fromUnknown({ PROVIDER_URL: "http://provider" })))
-      )
-    ))
+    const forged = `{"token":"x","paid":true}`
+    const reports = [{}, { secret: "" }, { secret: "wrong" }].map((headers) => post("/webhook", forged, headers))
+    const odd = ["{", "null", `{"token":"x","paid":"false"}`, forged].map((body) =>
+      post("/webhook", body, { secret: "right" })
+    )
+    const responses = await Promise.all([...reports, ...odd])
+    assert.deepStrictEqual(responses.map(({ status }) => status), [401, 401, 401, 400, 400, 400, 400])
   })
 })

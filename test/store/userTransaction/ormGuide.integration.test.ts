@@ -63,6 +63,20 @@ it("the ORM guide's loop retries both kinds of conflict, and no other error", as
   })
 })
 
+const CAUGHT_ERROR_USAGE = `
+  import { Client } from "pg"
+
+  const client = new Client(process.env.DATABASE_URL)
+  await client.connect()
+  const body = () => client.query("SELECT 1 / 0").catch(() => "returned")
+  console.log(await inTransaction(client, body).catch((error) => error.message))
+  await client.end()`
+
+it("the ORM guide's loop fails if its body has caught an SQL error, which aborts the transaction", async () => {
+  const loop = blocks.find(({ code }) => code.includes("const inTransaction"))!
+  assert.match(await runProgram(loop.code + CAUGHT_ERROR_USAGE), /^Nothing was committed/)
+})
+
 /** Each transaction calls two of four servers, and half of them name the two in descending order. */
 const LOCK_USAGE = `
   import { Effect, Layer, ManagedRuntime, Schema } from "effect"

@@ -5,10 +5,14 @@ import { MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { markdownBlocks, read } from "../../../docs/documents.ts"
 import { itVirtual } from "../../../support/itVirtual.ts"
 import { temporaryFolder } from "../../../support/temporary.ts"
 import { until } from "../../../support/until.ts"
 import { behaviour, Declined, Order, OrderLocked, Payments } from "./paymentServer.ts"
+
+/** A search that lags behind the charges, so that only the key protects the buyer. */
+const find = () => Effect.undefined
 
 /** A payment service that charges once per key. Its first request completes `requested` and then hangs. */
 const bank = Effect.gen(function*() {
@@ -16,6 +20,7 @@ const bank = Effect.gen(function*() {
   const requested = yield* Deferred.make<void>()
   let requests = 0
   const layer = Layer.succeed(Payments, {
+    find,
     charge: (key, cents) =>
       Effect.suspend(() => {
         if (!charged.has(key)) charged.set(key, cents)
@@ -34,6 +39,7 @@ const controlledBank = Effect.gen(function*() {
   const respond = yield* Deferred.make<void>()
   let requests = 0
   const layer = Layer.succeed(Payments, {
+    find,
     charge: (key, cents) =>
       Effect.gen(function*() {
         requests++
@@ -82,7 +88,7 @@ const startOrder = (layer: Layer.Layer<Payments>) =>
     Effect.provide(OrderLocked.pipe(Layer.provide(layer)))
   )
 
-const providerKey = "order-1 payment 1"
+const providerKey = `["order",1,0]`
 
 /**
  * A payment service that repeats its first answer for each key. `script` says what becomes of each request: the card is
@@ -92,12 +98,13 @@ const scriptedBank = (...script: ReadonlyArray<ReadonlyArray<"declined" | "lost"
   const answers = new Map<string, Exit.Exit<string, Declined>>()
   let requests = 0
   const layer = Layer.succeed(Payments, {
+    find,
     charge: (key) =>
       Effect.suspend(() => {
         const faults = script[requests++] ?? []
         const answer = answers.get(key) ??
           (faults.includes("declined")
-            ? Exit.fail(new Declined({ reason: "no funds" }))
+            ? Exit.fail(new Declined())
             : Exit.succeed(`receipt ${key}`))
         answers.set(key, answer)
         if (faults.includes("garbled")) return Effect.die("the answer is not JSON")
@@ -108,6 +115,14 @@ const scriptedBank = (...script: ReadonlyArray<ReadonlyArray<"declined" | "lost"
 }
 
 describe("a payment under a lock", () => {
+  it("the guide on locks shows the server that is tested", () => {
+    const declarations = (code: string) =>
+      code.slice(code.indexOf("class Declined")).replaceAll(/hosted: true,|export \{.*|\s/g, "")
+    const [server, locked] = markdownBlocks("docs/guides/locks.md")
+    const tested = read("test/server/core/locks/paymentServer.ts")
+    assert.strictEqual(declarations(server!.code + locked!.code), declarations(tested))
+  })
+
   /** Each row has a script, and the errors that the buyer sees before a payment succeeds. */
   const RELOADS = [
     ["the lock times out", [["lost"]], ["CallTimeout"]],
@@ -126,7 +141,7 @@ describe("a payment under a lock", () => {
           Effect.gen(function*() {
             const { layer, receipts } = scriptedBank(...script)
             const order = yield* startOrder(layer)
-            yield* order.cast("Add", { cents: 1_750 })
+            yield* order.call("Add", { cents: 1_750 })
             const pay = (load: number, isPatient: boolean) =>
               order.call("Pay", {
                 ...hasKeys && { idempotencyKey: `page ${load}` },
@@ -136,7 +151,8 @@ describe("a payment under a lock", () => {
               assert.strictEqual((yield* Effect.flip(pay(load, tag !== "CallTimeout")))._tag, tag)
             }
             const receipt = yield* pay(errors.length, true)
-            assert.strictEqual(yield* order.call("Status"), "paid, 1750 cents")
+            assert.strictEqual((yield* Effect.flip(order.call("Cancel")))._tag, "NotOpen")
+            assert.include(yield* order.state, { status: "paid", cents: 1_750 })
             assert.strictEqual(yield* order.queueLength, 0)
             assert.deepStrictEqual(receipts(), [receipt])
           }).pipe(
@@ -154,7 +170,7 @@ describe("a payment under a lock", () => {
         const { requested, charged, layer, requests } = yield* bank
         const scope = yield* Scope.fork(yield* Effect.scope)
         const order = yield* startOrder(layer).pipe(Effect.provideService(Scope.Scope, scope))
-        yield* order.cast("Add", { cents: 1_750 })
+        yield* order.call("Add", { cents: 1_750 })
         const paying = yield* Effect.forkChild(order.call("Pay"))
         yield* requested
         yield* Scope.close(scope, Exit.void)
@@ -163,7 +179,7 @@ describe("a payment under a lock", () => {
         const again = yield* startOrder(layer)
         assert.strictEqual(yield* again.call("Pay"), "receipt for 1750")
         assert.strictEqual(yield* again.call("Pay"), "receipt for 1750")
-        assert.strictEqual(yield* again.call("Status"), "paid, 1750 cents")
+        assert.include(yield* again.state, { status: "paid", cents: 1_750 })
         assert.deepStrictEqual([...charged], [[providerKey, 1_750]])
         assert.strictEqual(requests(), 2)
         assert.strictEqual(yield* again.queueLength, 0)
@@ -186,7 +202,7 @@ describe("a payment under a lock", () => {
     itVirtual(`an order is charged once when ${title}`, () =>
       Effect.gen(function*() {
         const service = yield* controlledBank
-        yield* Effect.flatMap(Order.client({ tuid: ["order", 1] }), (order) => order.cast("Add", { cents: 1_750 }))
+        yield* Effect.scoped(Effect.flatMap(startOrder(service.layer), (order) => order.call("Add", { cents: 1_750 })))
         yield* pay(service)
         const order = yield* Order.client({ tuid: ["order", 1] })
         assert.deepStrictEqual([...service.charged], [[providerKey, 1_750]])
@@ -260,7 +276,7 @@ describe("a payment under a lock", () => {
           const first = yield* startChild(filename, folder, killAt)
           yield* awaitMessage(first, "ready")
           const order = yield* Order.client({ tuid: ["order", 1] })
-          yield* order.cast("Add", { cents: 1_750 })
+          yield* order.call("Add", { cents: 1_750 })
           const hangs = yield* Effect.forkChild(awaitMessage(first, "hangs"), { startImmediately: true })
           const paying = yield* Effect.forkChild(order.call("Pay", { idempotencyKey: key, timeout: "1 minute" }))
           yield* Fiber.join(hangs)
@@ -275,7 +291,7 @@ describe("a payment under a lock", () => {
           assert.strictEqual(yield* order.queueLength, 0)
         }).pipe(Effect.provide(store))
         assert.deepStrictEqual(fs.readdirSync(folder).filter((name) => name.startsWith("charged")), [
-          `charged ${providerKey}`
+          `charged ${encodeURIComponent(providerKey)}`
         ])
         assert.strictEqual(fs.readFileSync(path.join(folder, "requests"), "utf8"), `${providerKey}\n${providerKey}\n`)
       }).pipe(Effect.scoped))

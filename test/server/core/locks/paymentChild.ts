@@ -16,10 +16,11 @@ const maybeHang = (when: typeof hangAt) =>
     : Effect.void
 
 const Bank = Layer.succeed(Payments, {
+  find: () => Effect.undefined,
   charge: Effect.fnUntraced(function*(key, cents) {
     fs.appendFileSync(path.join(folder, "requests"), `${key}\n`)
     yield* maybeHang("before")
-    const charged = path.join(folder, `charged ${key}`)
+    const charged = path.join(folder, `charged ${encodeURIComponent(key)}`)
     if (!fs.existsSync(charged)) fs.writeFileSync(charged, String(cents), { flag: "wx" })
     yield* maybeHang("after")
     return `receipt for ${fs.readFileSync(charged, "utf8")}`

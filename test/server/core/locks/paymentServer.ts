@@ -1,74 +1,73 @@
-/**
- * An order that is paid through an external payment service.
- *
- * The request to the service cannot be part of a transaction, so it runs in a locked handler, between two commits. The
- * first commit sets the status to "paying", and the second records the result.
- *
- * If the service's answer is lost, the card may have been charged, and the next `Pay` must repeat the same request. That
- * message can come from a reloaded page, with another id and another idempotency key. So the key for the service is made
- * from the order's state alone, and changes only after a decline, which proves that nothing was charged.
- */
+/** The order of docs/guides/locks.md as a started server, so that a test can stop it or run it twice. */
 import { Context, Effect, Exit, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
-/** The external payment service. It repeats its first answer for each idempotency key, even a decline. */
-export class Payments extends Context.Service<Payments, {
-  readonly charge: (key: string, cents: number) => Effect.Effect<string, Declined>
-}>()("test/Payments") {}
+class Declined extends Schema.TaggedError<Declined>()("Declined", {}) {}
+class NotOpen extends Schema.TaggedError<NotOpen>()("NotOpen", {}) {}
 
-export class Declined extends Schema.TaggedError<Declined>()("Declined", { reason: Schema.String }) {}
+const Cents = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 10_000_000 }))
 
-const OrderState = Schema.Struct({
-  number: Schema.String,
-  status: Schema.Literals(["open", "paying", "paid"]),
-  cents: Schema.Int,
-  declines: Schema.Int,
-  receipt: Schema.optionalKey(Schema.String)
-})
-type OrderState = typeof OrderState.Type
-
-export class Order extends DgenServer.Service<Order>()("Order", {
-  state: OrderState,
+class Order extends DgenServer.Service<Order>()("Order", {
+  state: Schema.Struct({
+    status: Schema.Literals(["open", "paying", "paid", "cancelled"]),
+    cents: Schema.Int,
+    declines: Schema.Int,
+    receipt: Schema.optionalKey(Schema.String)
+  }),
   messages: {
-    Add: DgenServer.cast({ payload: { cents: Schema.Int } }),
-    Pay: DgenServer.call({ success: Schema.String, error: Declined, locks: true }),
-    Status: DgenServer.call({ success: Schema.String })
+    Add: DgenServer.call({ payload: { cents: Cents }, error: NotOpen }),
+    Cancel: DgenServer.call({ error: NotOpen }),
+    Pay: DgenServer.call({
+      success: Schema.String,
+      error: Schema.Union([Declined, NotOpen]),
+      locks: true
+    })
   }
 }) {}
 
-export const behaviour = Order.behaviour({
-  init: ({ tuid }) => Effect.succeed({ number: tuid.join("-"), status: "open", cents: 0, declines: 0 }),
+const behaviour = Order.behaviour({
+  init: Effect.succeed({ status: "open", cents: 0, declines: 0 }),
   handlers: {
-    // The total cannot change once payment has started.
-    Add: ({ cents }, state) =>
-      DgenServer.noReply(state.status === "open" ? { ...state, cents: state.cents + cents } : state),
-    // The first commit locks the order and sets its status. If the order is already paid, the handler returns the
-    // receipt.
-    Pay: (_, state) =>
-      state.receipt === undefined
-        ? DgenServer.lock({ ...state, status: "paying" as const })
-        : DgenServer.reply(state.receipt, state),
-    Status: (_, state) => DgenServer.reply(`${state.status}, ${state.cents} cents`, state)
+    Add: ({ cents }, order) =>
+      order.status === "open"
+        ? DgenServer.reply(undefined, { ...order, cents: order.cents + cents })
+        : Effect.fail(new NotOpen()),
+    Cancel: (_, order) =>
+      order.status === "open" || order.status === "cancelled"
+        ? DgenServer.reply(undefined, { ...order, status: "cancelled" })
+        : Effect.fail(new NotOpen()),
+    Pay: (_, order) => {
+      if (order.status === "cancelled") return Effect.fail(new NotOpen())
+      if (order.receipt !== undefined) return DgenServer.reply(order.receipt, order)
+      return DgenServer.lock({ ...order, status: "paying" })
+    }
   }
 })
 
-// The locked handler runs between the two commits. It can use any service, and it may run more than once.
-export const OrderLocked = Order.layerLocked({
-  Pay: Effect.fnUntraced(function*(_, state, { from }) {
+class Payments extends Context.Service<Payments, {
+  /** Returns a receipt. Repeats its first answer for each key, even a decline. */
+  charge(key: string, cents: number): Effect.Effect<string, Declined>
+  /** Searches for the receipt of a charge that was stored with this key. */
+  find(key: string): Effect.Effect<string | undefined>
+}>()("Payments") {}
+
+const OrderLocked = Order.layerLocked({
+  Pay: Effect.fnUntraced(function*(_, { cents, declines }, { from, tuid }) {
     const payments = yield* Payments
-    // Add your tenant's name if tenants share an account at the service.
-    const key = `${state.number} payment ${state.declines + 1}`
-    // The second commit writes the state and the reply, and releases the lock.
-    return yield* Effect.match(payments.charge(key, state.cents), {
-      onSuccess: (receipt) => DgenServer.reply(receipt, { ...state, status: "paid" as const, receipt }),
-      // Failing here would leave the status at "paying", so reopen the order and send the error as the reply.
-      onFailure: (declined) =>
-        DgenServer.update((current: OrderState) =>
-          Effect.as(
-            Order.replyTo(from, Exit.fail(declined)),
-            DgenServer.noReply({ ...current, status: "open" as const, declines: state.declines + 1 })
-          )
-        )
-    })
+    const key = JSON.stringify([...tuid, declines])
+    const found = yield* payments.find(key)
+    const charge = found ? Effect.succeed(found) : payments.charge(key, cents)
+    const result = yield* Effect.result(charge)
+    return DgenServer.update(Effect.fnUntraced(function*(order) {
+      if (result._tag === "Success") {
+        const receipt = result.success
+        return DgenServer.reply(receipt, { ...order, status: "paid", receipt })
+      }
+      // A failure would leave the order at "paying", so send the error as a reply.
+      yield* Order.replyTo(from, Exit.fail(result.failure))
+      return DgenServer.noReply({ ...order, status: "open", declines: declines + 1 })
+    }))
   })
 })
+
+export { behaviour, Declined, Order, OrderLocked, Payments }

@@ -36,6 +36,8 @@ export interface Serving {
   readonly tenant: Context.Context<Tenant>
   /** The open subscriptions of each group. */
   readonly openSubscriptions: Map<Limits, Set<{ readonly end: () => void }>>
+  /** The groups that have logged that they ignore the `Idempotency-Key` header. */
+  readonly warnedGroups: Set<Limits>
 }
 
 export interface IncomingRequest {
@@ -87,6 +89,17 @@ export const sanitizeFailure =
   (cause: Cause.Cause<unknown>): Effect.Effect<never, unknown> =>
     Effect.flatMap(sanitizeCause({ server, tag, address, key: headers[KEY_HEADER] }, cause), Effect.fail)
 
+/** Warns once per group, because any client can send the header and would otherwise fill the log. */
+const warnOfIgnoredKey = ({ warnedGroups }: Serving, { limits, server, tag }: Exposure): Effect.Effect<void> => {
+  if (warnedGroups.has(limits)) return Effect.void
+  warnedGroups.add(limits)
+  return Effect.logWarning(
+    `A request for ${server}.${tag} has an Idempotency-Key header, but its proxy group ignores that header. ` +
+      "A repeated request therefore takes effect twice. " +
+      "Give the group the option idempotencyKey, for example with DgenProxy.idempotencyKeyFromHeader"
+  )
+}
+
 /** Forwards a message. Fails only with sanitized errors. */
 export const forward = (serving: Serving, exposure: Exposure, incoming: IncomingRequest) => {
   const { kind, limits: { timeout, timeToLive }, tag } = exposure
@@ -95,6 +108,9 @@ export const forward = (serving: Serving, exposure: Exposure, incoming: Incoming
     if (kind === "call") yield* noticeClosedConnections
     const client = yield* openClient(serving, exposure, incoming)
     const payload = exposure.completePayload ? yield* exposure.completePayload(request) : request.payload
+    if (exposure.idempotencyKey === undefined && KEY_HEADER in request.headers) {
+      yield* warnOfIgnoredKey(serving, exposure)
+    }
     const key = yield* asEffect("idempotencyKey", exposure.idempotencyKey?.({ ...request, payload }))
     return kind === "call"
       ? yield* client.call(tag, payload, { idempotencyKey: key, timeout, timeToLive })

@@ -1,0 +1,69 @@
+/** Sends odd and repeated inputs to the recipes of the pages. */
+import { assert } from "@effect/vitest"
+import { Array, Effect, Layer } from "effect"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { downtime, listing, load, payloadsOf, runFor, scenario } from "./scenario.ts"
+
+const ORDERS = Array.makeBy(10, (number) => ["order", number])
+
+const clientOf = (server: any, tuid: ReadonlyArray<unknown>): Effect.Effect<any> => server.client({ tuid })
+const send = (request: unknown) => request as Effect.Effect<unknown, { readonly _tag: string }>
+
+const shipping = await load("Order, order, Shipping", listing("docs/guides/continuations.md", "const Shipping"))
+
+scenario(
+  "the continuation's recipe ships each of ten orders once, even if Ship is repeated after 31 days",
+  function*() {
+    const shipped: Array<string> = []
+    const Worker = shipping.Shipping.toLayer(({ order }: { order: string }) =>
+      Effect.sync(() => void shipped.push(order))
+    )
+    const App = Layer.provide(Layer.merge(shipping.Order.layerHost(shipping.order), Worker), DgenWorkflow.layer())
+    const shipAll = Effect.forEach(ORDERS, (tuid) => Tenant.transact(shipping.Order.castTx("Ship", { tuid })))
+    yield* Effect.all([shipAll, shipAll, runFor(App, "1 minute")])
+    assert.lengthOf(shipped, 10)
+    yield* Effect.all([downtime("31 days"), runFor(App, "2 hours"), shipAll, runFor(App, "1 minute")])
+    assert.lengthOf(shipped, 10)
+  }
+)
+
+const serverless = await load(
+  "Order, order, Receipts",
+  listing("docs/how-to/serverless.md", "const Receipts", "const Store")
+)
+
+scenario("the serverless recipe sends one receipt for each of ten orders that are placed twice", function*() {
+  yield* Layer.build(serverless.Order.layerHost(serverless.order))
+  for (const tuid of [...ORDERS, ...ORDERS]) {
+    yield* send((yield* clientOf(serverless.Order, tuid)).call("Place", { email: "ada@example.org" }))
+  }
+  assert.strictEqual((yield* Tenant.transact<any, never>(serverless.Receipts.counts)).pending, 10)
+})
+
+const agents = await load("Account, behaviour", listing("AGENTS.md", "class Account", "const App"))
+
+scenario("no withdrawal adds money to the account of AGENTS.md", function*() {
+  const Actions = agents.Account.layerActions({ Notify: () => Effect.void })
+  yield* Layer.build(Layer.provide(agents.Account.layerHost(agents.behaviour), Actions))
+  const account = yield* clientOf(agents.Account, ["ada"])
+  yield* Effect.exit(Effect.suspend(() => send(account.call("Withdraw", { amount: -1_000_000 }))))
+  assert.strictEqual(yield* send(account.call("Withdraw", { amount: 1 })), 99)
+})
+
+const PROJECTIONS = "docs/guides/projections.md"
+const chat = await load(
+  "Chat, Event, LatestByAuthor",
+  listing(PROJECTIONS, "class Chat", "const Printer"),
+  `const Event = ${/events: (.*),/.exec(listing(PROJECTIONS, "class Chat"))![1]}`,
+  listing(PROJECTIONS, "const LatestByAuthor")
+)
+
+scenario("no event that the chat accepts stops its projection into keys, or has a NUL character", function*() {
+  for (const event of yield* payloadsOf(chat.Event)) {
+    assert.notInclude(event.author + event.text, "\0")
+    yield* Tenant.transact(chat.Chat.emitTx(event, { tuid: ["sales"] }))
+  }
+  yield* runFor(chat.LatestByAuthor, "1 minute")
+  const { lagMillis, lastError } = yield* Tenant.transact(Admin.projections.get("Chat", "latest-by-author"))
+  assert.deepStrictEqual([lagMillis, lastError], [0, undefined])
+})
