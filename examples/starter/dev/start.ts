@@ -5,15 +5,23 @@ import { Deployment } from "effect-dgen"
 import App from "../src/app.ts"
 import { Store } from "../src/store.ts"
 
-const { findings } = await Effect.runPromise(Effect.provide(Deployment.check(App, { complete: true }), Store))
+const { findings } = await Effect.runPromise(
+  Effect.provide(Deployment.check(App, { complete: true }), Store)
+)
 
 for (const { cause, count, examples, name, remedy } of findings) {
-  console.error(`${name}: ${cause}\n  ${count} affected, such as ${examples.join(", ")}\n  ${remedy}\n`)
+  console.error(
+    `${name}: ${cause}\n  ${count} affected, such as ${
+      examples.join(", ")
+    }\n  ${remedy}\n`
+  )
 }
 
 if (findings.length === 0) {
   await import("../src/main.ts")
 } else {
-  console.error("The application has not started. Change the code, or delete the data with: npm run reset")
+  console.error(
+    "The application has not started. Change the code, or delete the data with: npm run reset"
+  )
   process.exitCode = 1
 }

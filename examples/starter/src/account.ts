@@ -17,7 +17,11 @@ export class Account extends DgenServer.Service<Account>()("Account", {
   state: Schema.Struct({ balance: Schema.Int }),
   messages: {
     Deposit: DgenServer.call({ payload: { amount: Amount }, success: Schema.Int }),
-    Withdraw: DgenServer.call({ payload: { amount: Amount }, success: Schema.Int, error: InsufficientFunds })
+    Withdraw: DgenServer.call({
+      payload: { amount: Amount },
+      success: Schema.Int,
+      error: InsufficientFunds
+    })
   },
   maxQueueLength: 1_000,
   history: 20
@@ -35,7 +39,9 @@ const behaviour = Account.behaviour({
       return DgenServer.reply(balance, { ...state, balance })
     },
     Withdraw: Effect.fnUntraced(function*({ amount }, state, { id, tuid }) {
-      if (amount > state.balance) return yield* new InsufficientFunds({ balance: state.balance })
+      if (amount > state.balance) {
+        return yield* new InsufficientFunds({ balance: state.balance })
+      }
       yield* Receipts.add([tuid, id], { account: tuid[0], amount })
       const balance = state.balance - amount
       return DgenServer.reply(balance, { ...state, balance })

@@ -18,11 +18,15 @@ const run = <E>(effect: Effect.Effect<void, E, Tenant.Tenant | Scope.Scope>) =>
 test("a withdrawal lowers the balance and sends one receipt, even if it is retried", () =>
   run(Effect.gen(function*() {
     const sent: Array<number> = []
-    yield* Layer.build(Receipts.layerWorker(({ data }) => Effect.sync(() => void sent.push(data.amount))))
+    yield* Layer.build(
+      Receipts.layerWorker(({ data }) => Effect.sync(() => void sent.push(data.amount)))
+    )
     const account = yield* Account.client({ tuid: ["ada"] })
     yield* account.call("Deposit", { amount: 100 })
 
-    const withdraw = account.call("Withdraw", { amount: 30 }, { idempotencyKey: "rent" })
+    const withdraw = account.call("Withdraw", { amount: 30 }, {
+      idempotencyKey: "rent"
+    })
     assert.equal(yield* withdraw, 70)
     assert.equal(yield* withdraw, 70)
 

@@ -188,7 +188,8 @@ const generateFault = (root: Node, operator: Saga["operator"], random: SeededRan
     const untilFix = operator === "givesUp" ? Infinity : millis
     return { labels: REUSED_NAME, answer: "broken", isDeploy: true, fromMillis: 0, millis: untilFix }
   }
-  const { name } = pick({ name: FINALIZER }, ...nodesOf(root).filter(({ kind }) => /request|take|debit/.test(kind)))
+  const steps = nodesOf(root).filter(({ kind }) => /request|take|debit/.test(kind))
+  const name = pick(FINALIZER, ...steps.map(({ name }) => name))
   const labels = pick("(send|find|undo) .*", "send .*", "find .*", "undo .*", "undo .*", `.* ${name}`, BAD_RESULT)
   return {
     labels,

@@ -1,5 +1,5 @@
 /** Turns a generated saga into workflows. Each succeeds with the names of the nodes that it relies on. */
-import { Context, Effect, Fiber, Layer, Schedule, Schema } from "effect"
+import { Context, Effect, Fiber, Layer, Schedule, Schema, type Scope } from "effect"
 import { DgenWorkflow, Jobs, Transaction } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { type Call, type Journal, MINUTE, type Report } from "./journal.ts"
@@ -39,7 +39,7 @@ export class World extends Context.Service<World, {
 }>()("World") {}
 
 type Services = WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance | World
-type Body = Effect.Effect<ReadonlyArray<string>, typeof error.Type, Services>
+type Body = Effect.Effect<ReadonlyArray<string>, typeof error.Type, Services | Scope.Scope>
 
 /** Shorter than any timeout of a request. */
 const DEADLINE_MILLIS = 1_000
