@@ -11,7 +11,10 @@ groups:
             unless last_over_time(effect_dgen_jobs_dead_total[1h] offset 10m))
         labels: { severity: critical }
         annotations:
-          summary: "A job is dead: {{ $labels.kind }} {{ $labels.type }}"
+          summary: "A job of the {{ $labels.kind }} type {{ $labels.type }} is dead"
+          description: >-
+            The job will not be retried. Run `effect-dgen tenants problems` to see its error. Fix the cause, then run
+            `jobs requeue`.
 
       - alert: DgenFailingJob
         expr: |
@@ -20,7 +23,9 @@ groups:
             unless last_over_time(effect_dgen_jobs_failing_attempts_total[1h] offset 10m))
         labels: { severity: warning }
         annotations:
-          summary: "A job has been failing for an hour without progress: {{ $labels.kind }} {{ $labels.type }}"
+          summary: "A job of the {{ $labels.kind }} type {{ $labels.type }} has been failing for an hour"
+          description: >-
+            The job is still being retried. Run `effect-dgen tenants problems` to see its id and its error.
 
       - alert: DgenDeadLetter
         expr: |
@@ -31,8 +36,9 @@ groups:
         annotations:
           summary: "A message to {{ $labels.server }} was dead-lettered"
           description: >-
-            The caller of a dead call may have given up or sent it again, and a locked handler may have acted.
-            Check that before you requeue or remove a call.
+            The message waits for an operator. Run `effect-dgen tenants problems` to find its server. Requeuing a dead
+            letter that is a call can do its work twice: the caller may have given up or sent it again, and a locked
+            handler may have acted. Check whether the work was done before you requeue or remove a call.
 
       - alert: DgenFailedWorkflow
         expr: |
@@ -42,6 +48,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "An execution of {{ $labels.workflow }} has failed"
+          description: >-
+            The failure may be an expected one, such as a declined card. Find the execution with `effect-dgen workflows
+            list --status failed`, and read its error with `workflows get`.
 
       - alert: DgenStoppedServer
         expr: |
@@ -51,6 +60,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A server of {{ $labels.server }} has exhausted its restart schedule"
+          description: >-
+            A consumer of the server kept crashing, and is no longer restarted. Queued messages stay stored. Fix the
+            error in the application's log, then start the server again.
 
       - alert: DgenInternalError
         expr: |
@@ -60,6 +72,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The library's component {{ $labels.component }} has failed unexpectedly"
+          description: >-
+            Failed background work is restarted automatically. Please report the error in the application's log to the
+            maintainers of effect-dgen.
 
       - alert: DgenHostLimit
         expr: |
@@ -68,7 +83,10 @@ groups:
             unless last_over_time(effect_dgen_host_limits_reached_total[1h] offset 10m))
         labels: { severity: warning }
         annotations:
-          summary: "A host of {{ $labels.server }} has reached {{ $labels.limit }}"
+          summary: "A host of {{ $labels.server }} has reached its limit {{ $labels.limit }}"
+          description: >-
+            Further actions (maxActions) or locked handlers (maxLocked) wait until running ones end. Check whether some
+            of them hang. Otherwise raise this option of `layerHost`, or add hosts.
 
   - name: effect-dgen-backlogs
     rules:
@@ -76,25 +94,33 @@ groups:
         expr: effect_dgen_jobs_oldest_age_millis > 5 * 60 * 1000
         labels: { severity: warning }
         annotations:
-          summary: "A job has waited for more than five minutes: {{ $labels.kind }} {{ $labels.type }}"
+          summary: "A job of the {{ $labels.kind }} type {{ $labels.type }} has waited for more than five minutes"
+          description: >-
+            Run `effect-dgen tenants problems` to see whether the work is paused, has no worker, or needs more workers.
 
       - alert: DgenMessageBacklog
         expr: effect_dgen_oldest_message_age_millis > 60 * 1000
         labels: { severity: critical }
         annotations:
           summary: "A message to {{ $labels.server }} has waited for more than a minute"
+          description: >-
+            Run `effect-dgen tenants problems` to find the server and what holds up its queue.
 
       - alert: DgenLateTimer
         expr: effect_dgen_timer_lateness_millis > 60 * 1000
         labels: { severity: warning }
         annotations:
           summary: "A timer of {{ $labels.server }} is more than a minute late"
+          description: >-
+            Run `effect-dgen tenants problems` to see whether the server is blocked, or no process runs it.
 
       - alert: DgenProjectionLag
         expr: effect_dgen_projection_lag_millis > 5 * 60 * 1000
         labels: { severity: warning }
         annotations:
           summary: "The projection {{ $labels.projection }} is more than five minutes behind"
+          description: >-
+            Run `effect-dgen projections list` to see whether the projection is failing or only slow.
 
       # The lateness must not have fallen within half an hour. `for` is longer than that, because the gauge jumps from 0
       # when a paused tenant resumes.
@@ -122,6 +148,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The removal of expired {{ $labels.data }} is falling behind"
+          description: >-
+            The store grows until the data is removed. Run `effect-dgen tenants problems`, and follow the advice for
+            overdueRemoval.
 
       - alert: DgenOverload
         expr: avg_over_time(effect_dgen_delay_millis[1m]) > 500
@@ -129,6 +158,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The work of a process waits for more than half a second"
+          description: >-
+            The process or the store is overloaded. Add processes, speed up the store or reduce the load.
+            docs/operations/overload.md explains how to find the bottleneck.
 
   - name: effect-dgen-limits
     rules:
@@ -140,3 +172,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A state of {{ $labels.server }} has used half of its size limit"
+          description: >-
+            A message that would take the state over its limit is dead-lettered. Send a message that shrinks the state,
+            or divide the data among several servers.

@@ -86,11 +86,11 @@ it.live("no alert fires for a healthy process, and then one for each failure and
     // The first job occupies the worker's only slot, and the second has been due for ten minutes.
     yield* Tenant.transact(Effect.forEach([1, 2], (id) => Reports.add(id, null, { scheduledAt: scrapedAt - 600_000 })))
     const expected = [
-      "DgenDeadJob firing: A job is dead: job mails",
-      "DgenDeadJob firing: A job is dead: action Charge",
+      "DgenDeadJob firing: A job of the job type mails is dead",
+      "DgenDeadJob firing: A job of the action type Charge is dead",
       "DgenDeadLetter firing: A message to Cart was dead-lettered",
       "DgenFailedWorkflow firing: An execution of Ship has failed",
-      "DgenJobBacklog firing: A job has waited for more than five minutes: job reports"
+      "DgenJobBacklog firing: A job of the job type reports has waited for more than five minutes"
     ]
     assert.sameMembers(yield* until(alerts, (firing) => expected.every((alert) => firing.includes(alert))), expected)
 

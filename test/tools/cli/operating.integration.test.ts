@@ -319,7 +319,7 @@ describe("the CLI on a store in use", () => {
       const found = yield* spawnCli(["tenants", "check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
       assert.match(found.out, /orphan +server +Cart \["lost"\] +the server has state rows but no header/)
-      assert.include(found.err, "problems found: 1")
+      assert.include(found.err, "the check found 1 problem")
       const [finding, summary] = (yield* run(["tenants", "check", "--store", store, "--tenant", "damaged", "--json"]))
         .out
         .trim().split("\n").map((line) => JSON.parse(line))

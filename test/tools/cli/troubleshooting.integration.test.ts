@@ -112,7 +112,7 @@ it.live("the CLI shows a tenant's problems, processes and durable actions, and f
       JSON.parse(line)
     )
     assert.deepStrictEqual(lines.at(-1), { problems: 5, isTruncated: false })
-    assert.include(yield* cli(filename, "tenants", "stats"), "problems: 5")
+    assert.include(yield* cli(filename, "tenants", "stats"), "The tenant has 5 problems")
     assert.match(yield* cli(filename, "servers", "get", "Cart", "ann"), /stuck +crashing, blockedActions, deadLetters/)
     assert.match(yield* cli(filename, "processes", "list"), new RegExp(`:${process.pid} +alive.*\n +hosts +Cart\n`))
     assert.match(

@@ -233,7 +233,7 @@ it.live("the documented recipe for wrong results charges the right amount, after
   const filename = path.join(temporaryFolder(), "app.db")
   const page = fs.readFileSync(new URL("../../../docs/operations/troubleshooting.md", import.meta.url), "utf8")
   const section = page.split(/^#+ /m).find((text) => text.startsWith("A step has recorded wrong results"))!
-  const commands = section.replaceAll("Order", "Flow").replaceAll("'", "")
+  const commands = section.replaceAll(/\\\n +/g, "").replaceAll("Order", "Flow").replaceAll("'", "")
     .replace("2030-01-31T10:00:00Z", new Date().toISOString())
     .replace("2030-01-31T11:00:00Z", new Date(Date.now() + 3_600_000).toISOString())
   const [pause, ...repair] = commands.match(/(?<=^npx effect-dgen ).*/gm)!.map((line) => line.split(" "))

@@ -134,7 +134,7 @@ browserTest.nightly(
       await page.getByRole("list", { name: "Waits" }).getByText(/due in [23] d/).waitFor()
       await page.getByRole("link", { name: id }).click()
       await page.getByText("attempt 2").waitFor()
-      await confirm("Interrupt unsafely", "Children are always interrupted safely")
+      await confirm("Interrupt unsafely", "Children get an ordinary interrupt")
       await page.locator("dd").getByText("interrupted").waitFor()
       // A refresh between the removal and its response gets status 404, which the browser logs.
       assert.deepStrictEqual(consoleMessages, [])

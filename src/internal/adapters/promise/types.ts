@@ -187,7 +187,7 @@ export interface WorkflowClient<Payload, Success, Error> {
   readonly start: (payload: Payload, options?: StartOptions<Success, Error> & Abortable) => Promise<string>
   /** Computes the id of the execution for a payload. */
   readonly executionId: (payload: Payload, options?: Abortable) => Promise<string>
-  /** Returns the result of an execution, or `undefined` while it is running. */
+  /** Returns `Complete` for an execution that has ended, `Suspended` for one that waits or is stopped, and else `undefined`. */
   readonly poll: (executionId: string, options?: Abortable) => Promise<Workflow.Result<Success, Error> | undefined>
   /**
    * Interrupts an execution, unless it has ended. Rejects with `InvalidOption` (status 400) if the string cannot be an

@@ -69,7 +69,7 @@ const readStoreId = async (connection: Connection, schema: string, mustWrite: bo
   if (other !== undefined) {
     return rejectOption(
       `the table "meta" in schema ${schema} has several rows, because a store was restored or replicated into another. ` +
-        "Copy it again into tables without rows, such as those from pg_dump --schema-only"
+        "Restore or replicate the store again into empty tables, such as those that pg_dump --schema-only creates"
     )
   }
   const [formatText, storeId, hasWritePrivilege, wasRenamed] = row
@@ -86,7 +86,8 @@ const readStoreId = async (connection: Connection, schema: string, mustWrite: bo
   if (!mustWrite || hasWritePrivilege !== "f") return storeId!
   throw backendError(
     "ReadOnly",
-    `PostgresBackend.layer: the role may only read the store in schema ${schema}. Grant it more, or set readOnly`
+    `PostgresBackend.layer: the role may only read the store in schema ${schema}. To write, grant the role ALL on ` +
+      "the schema's tables and sequence. To only read, set the option readOnly"
   )
 }
 

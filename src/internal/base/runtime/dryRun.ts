@@ -31,7 +31,8 @@ export class Registry<A> {
       const key = this.#keyOf(name)
       if (tenant !== dryRun.tenant) {
         const problem = "uses a tenant, a workflow engine or a queue store that was built outside the check"
-        return Effect.die(new Error(`the ${key} ${problem}. The layer must build all of these except the tenant`))
+        const remedy = "Pass a layer that requires Tenant, and that builds its own workflow engine and queue store"
+        return Effect.die(new Error(`the ${key} ${problem}. ${remedy}`))
       }
       dryRun.registered.set(key, (dryRun.registered.get(key) ?? new Set()).add(code))
       return Effect.succeed(true)

@@ -111,7 +111,8 @@ export class UndecodableData
     const location = this.field === "" ? "" : ` at "${this.field}"`
     return `${
       formatJob(this)
-    }: the stored data${location} cannot be decoded: ${this.problem}. Make the schema accept it. A resubmit with new data runs even a finished job again`
+    }: the stored data${location} cannot be decoded: ${this.problem}. Make the schema accept it. ` +
+      "You can also resubmit the job with new data, but that runs the job again, even if it has finished"
   }
 }
 

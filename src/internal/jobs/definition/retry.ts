@@ -101,8 +101,8 @@ const replay = Effect.fnUntraced(function*(model: JobTypeModel, history: Readonl
  */
 const replayInTime = (model: JobTypeModel, history: ReadonlyArray<Failure>, error: unknown, nowMillis: number) => {
   if (model.retry === DEFAULT_RETRY) return replay(model, history, error)
-  const problem = "the retry Schedule has not answered in time, so the default delay applies. It runs in a " +
-    "transaction: move slow work into the handler, and fail with RetryAfter"
+  const problem = "the retry Schedule has not answered in time, so the default delay applies. The Schedule runs in " +
+    "a transaction, so it must be fast. Compute a slow delay in the handler, and fail with RetryAfter to set it"
   // Without yields, the time limit cannot cut off a schedule that only computes.
   const decide = Effect.provideService(replay(model, history, error), References.PreventSchedulerYield, true)
   return Effect.flatMap(Clock.currentTimeMillis, (millis) =>
@@ -144,7 +144,8 @@ export const nextRetry = (
     onFailure: (cause) => {
       // A `Schedule` signals its end with a failure.
       if (!Cause.hasDies(cause)) return Effect.undefined
-      const problem = "the retry Schedule threw a defect, which counts as its end"
+      const problem = "the retry Schedule threw a defect, so it allows no further retry of the job. " +
+        "Fix the Schedule, and requeue the job if it is dead"
       return Effect.as(logError(`${formatJobs(model.type)}: ${problem}`, cause), undefined)
     }
   })

@@ -89,7 +89,7 @@ export const findRisk = Effect.fnUntraced(function*(
 ): Effect.fn.Return<string | undefined> {
   const risk = `The occurrence ${formatTime(millis)} may have run already, because`
   if (yield* mayBeRemoved(jobScope, row, millis)) {
-    return `${risk} its job could have been removed, as after its retention`
+    return `${risk} its job could have been removed, for example at the end of its retention`
   }
   for (const at of timesOfEarlierExpressions(row, millis)) {
     if ((yield* tryLoad(jobScope, [name, at])) === undefined) continue

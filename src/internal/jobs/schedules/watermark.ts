@@ -135,7 +135,7 @@ const resolveForeignStart = (schedule: CronSchedule, row: Row, local: LocalProgr
   const firstSkipped = own && schedule.recurrence.next(own.watermarkMillis)
   if (firstSkipped === undefined || firstSkipped > from) return { from, warning }
   const skipped = `It skips its occurrences from ${formatTime(firstSkipped)} to ${formatTime(from)}`
-  return { from, warning: `${warning}. ${skipped}. If a job is missing, add it yourself` }
+  return { from, warning: `${warning}. ${skipped}. Add a missing job with \`schedules run --at\`` }
 }
 
 const findDisplaced = (schedule: CronSchedule, row: Row | undefined) =>

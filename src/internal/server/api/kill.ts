@@ -84,8 +84,9 @@ export const remove = Effect.fnUntraced(function*(server: KillTarget): Effect.fn
   if (withEvents.length > 0) requestEventCleanup(tenant, name)
   if (lagging.length === 0) return
   yield* logWarning(
-    `${name}: a kill has deleted events that the projections ${JSON.stringify(lagging)} had not consumed, and they ` +
-      "have no onDelete. Give each that option, or end the server with DgenServer.terminate, which keeps its events"
+    `${name}: a kill has deleted events that the projections ${JSON.stringify(lagging)} had not consumed. ` +
+      "These projections have no onDelete, so they are not told of the deletion. Give each projection the option " +
+      "onDelete, or end servers with DgenServer.terminate, which keeps their events"
   )
 })
 

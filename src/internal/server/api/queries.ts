@@ -83,9 +83,10 @@ const readPage = Effect.fnUntraced(
       return []
     })
     if (problems.length > 0) {
-      const remedy = "Change the tuid schema so that it accepts them, or delete them with Admin.servers.kill"
+      const remedy = "Change the schema so that it accepts those tuids, or delete the servers with Admin.servers.kill"
       yield* logWarning(
-        `${definition.name}: ${operation} left out ${problems.length} of its servers. ${remedy}`,
+        `${definition.name}: ${operation} left out ${problems.length} of its servers, because their stored tuids do ` +
+          `not match the tuid schema. ${remedy}`,
         problems[0]
       )
     }

@@ -52,8 +52,8 @@ const NOT_READY_REASONS = {
   unregistered: "no host has registered it, or it is being dropped. Run a host of this application version",
   backfill: "the hosts are still backfilling it. Retry later",
   unindexed: "an application version without this index has changed servers that no host has indexed yet. Retry later",
-  problems: "the keys of a server that this query may select cannot be computed. List such servers with the command " +
-    "\"indexes problems\", and repair them"
+  problems: "the index keys of a server cannot be computed, so the result could lack that server. List such servers " +
+    "with the command \"indexes problems\", and repair their states or the index function"
 }
 
 /**

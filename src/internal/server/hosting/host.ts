@@ -425,7 +425,10 @@ export class Host implements LocalHost {
       this.#delegator.decline(activation, resident)
       if (isDelegate) return jitteredMillis(RETRY_MILLIS)
     } else activation.declined = undefined
-    const report = logError(`${server.name}: the restart schedule is exhausted; it starts again in one minute`)
+    const report = logError(
+      `${server.name}: the server keeps failing, and its restart schedule is exhausted. Its messages stay queued, ` +
+        "and the host tries again in one minute. Fix the error that the earlier log entries show"
+    )
     return Effect.as(supervisor.recover(cause, { report, delayMillis: RESTART_COOLDOWN_MILLIS }), 0)
   }
 

@@ -16,7 +16,7 @@ const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
 
 /** Ends the error for a transaction that does too much. */
 export const SPLIT_ADVICE = "Split the work into several transactions. To import data, run one transaction for each " +
-  "batch of about 500 servers or 1,000 jobs (see \"Importing data\" in the guide to transactions)"
+  "batch of about 500 servers or 1,000 jobs (see the guide to transactions)"
 
 /**
  * The errors of the library's own checks. Their reason does not identify them: a driver also reports `InvalidArgument`,

@@ -222,7 +222,9 @@ export class Recovery implements RecoveryGate {
         ? Effect.fail(error)
         : logFinalFailure({
           name: "FailedRecovery",
-          text: "the store has changed, and data that this process wrote at its start cannot be restored",
+          text:
+            "the store may have lost commits, as in a restore or a failover, and this process failed to write its " +
+            "start-up data again, such as a started server's state. Fix the cause and restart the process",
           ids: {},
           cause
         })

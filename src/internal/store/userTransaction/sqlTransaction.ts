@@ -72,7 +72,8 @@ const NO_SUCH_CURSOR = "34000"
 
 const ENDED_BY_CODE =
   "a statement has ended the library's transaction, or has closed its cursors. The statements before " +
-  "it were rolled back, but later statements may have committed on their own. Remove it, and fail the effect to roll back"
+  "it were rolled back, but later statements may have committed on their own. Remove that statement, which may be a " +
+  "COMMIT, a ROLLBACK or a CLOSE ALL. To roll back, fail the effect instead"
 
 const withTransaction = <A, E>(sql: SqlClient, effect: Effect.Effect<A, E>) =>
   Effect.acquireUseRelease(

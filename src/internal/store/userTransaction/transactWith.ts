@@ -46,7 +46,7 @@ const unavailable = (problem: string): BackendError =>
 const incarnationError = (): BackendError =>
   unavailable(
     "the server was restarted or replaced, or the store was restored. Roll back and retry. If the error persists, the " +
-      "client is connected to a copy of the tenant's database"
+      "client is connected to a copy of the tenant's database. Connect it to the same database as PostgresBackend.layer"
   )
 
 /** Waits until the commits that a call can see are durable. */
@@ -99,9 +99,9 @@ const findUncheckableRead = (info: UserTransactionInfo, { readKeys, readRanges }
   const subject = hasLongKey ? `a key of more than ${MAX_INDEXED_KEY_BYTES} bytes` : "a range of keys"
   const isolation = info.isolation.toUpperCase()
   return `the effect depends on ${subject}, which cannot be checked at ${isolation}. ` +
-    "The transaction does not see rows that others insert after its snapshot, and the index reveals such a row only " +
-    "for a single short key. Use READ COMMITTED, at which the effect's reads are checked at COMMIT, or make it a " +
-    "snapshot read"
+    "The transaction does not see rows that others insert after its snapshot, so it could miss a conflict. " +
+    "Run the SQL transaction at READ COMMITTED. Or, if it is your own read and may be out of date, pass " +
+    "{ snapshot: true } to that read"
 }
 
 /** Returns a copy of the tenant that delivers no notifications or replies within this process, as the caller may roll back. */

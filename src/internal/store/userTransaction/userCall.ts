@@ -86,8 +86,8 @@ const refusalError = (refusal: Refusal, schema: string): BackendError => {
   return invalidArgument(
     {
       readOnly: "the client's transaction is READ ONLY",
-      finalized:
-        "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this transaction",
+      finalized: "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this " +
+        "transaction. Run SET CONSTRAINTS only after the last transactWith",
       noTransaction: "no transaction is open on this client, or it ended during the call: begin a transaction on the " +
         "client first, and pass the client itself, not a pool",
       concurrent: "another call ran in the same transaction: wait for each call to finish before starting the next"

@@ -33,7 +33,10 @@ const outlastRequest = (scope: Scope.Scope) => <A, E, R>(effect: Effect.Effect<A
   Effect.suspend(() => {
     let isAwaited = true
     const logIfUnseen = (cause: Cause.Cause<E>) =>
-      isAwaited ? Effect.void : logError("a change through the dashboard has not finished. See the audit trail", cause)
+      isAwaited ? Effect.void : logError(
+        "a change through the dashboard has not finished, and may be partly made. Run `audit list` to see which one",
+        cause
+      )
     return withCleanContext(Effect.forkIn(Effect.onError(effect, logIfUnseen), scope)).pipe(
       Effect.flatMap(Fiber.join),
       Effect.onInterrupt(() => Effect.sync(() => isAwaited = false))

@@ -29,7 +29,8 @@ const FORK_YIELDS = 10
 const refuseWrite = Effect.failSync(() =>
   rejection(
     new InvalidArgument({
-      message: "a deployment check cannot write. Keep code that writes or sends messages at start-up out of its layer"
+      message: "your code tried to write during a deployment check. Nothing was written. Remove start-up code that " +
+        "writes or sends messages from the layer that you pass to the check"
     })
   )
 )

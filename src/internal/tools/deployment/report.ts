@@ -103,8 +103,10 @@ const KEEP_MESSAGE = "Keep the message and its handler, and give each new field 
 
 const REMEDIES: Record<Finding["kind"], string> = {
   state: "Make the schema accept the stored states: give each new field a default, or add a version with a migration",
-  stateVersion: "Deploy the version in a release of its own, and keep it in any release that you go back to",
-  eventVersion: "Deploy the readers of the events first, and keep the version in any release that you go back to",
+  stateVersion: "Deploy the new state version in a release without other changes. If you roll back later, the code " +
+    "that you go back to must have this version too",
+  eventVersion: "First deploy the processes that read the events, and then those that emit them. If you roll back " +
+    "later, the code that you go back to must have this version too",
   index: "Raise the version of an index whose keys or uniqueness change. Its function must accept every stored state",
   message: `${KEEP_MESSAGE}, until no queue contains it`,
   timer: `${KEEP_MESSAGE}, until its timers have fired or are cancelled`,
@@ -116,7 +118,8 @@ const REMEDIES: Record<Finding["kind"], string> = {
   continuation: `${KEEP_MESSAGE}, until the jobs, durable actions and executions that will send it have ended`,
   execution:
     "Put a change of recorded steps behind DgenWorkflow.patched, and make the schemas accept the stored values",
-  idempotencyKey: "Keep the workflow's key for the payloads that callers may repeat, or from which they derive tokens",
+  idempotencyKey: "Make the workflow's idempotencyKey return the same key as before for each payload that a caller " +
+    "may send again, or from which a caller derives the token of a deferred",
   ignoredField:
     "If the field was renamed, read it under its stored name with Schema.encodeKeys. To drop it, add a version of the " +
     "state or event with a migration, or declare it as optional while it is stored. This finding is expected in a " +

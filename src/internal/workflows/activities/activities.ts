@@ -332,7 +332,11 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
   commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
 ) {
   const { call, run, subject } = yield* requireFrame(name)
-  if (call === undefined) return yield* Effect.die(new Error(`the activity "${name}" must be yielded, not its execute`))
+  if (call === undefined) {
+    return yield* Effect.die(
+      new Error(`the activity "${name}" must be yielded itself. Do not run its execute property`)
+    )
+  }
   const path = ["step", name, yield* Activity.CurrentAttempt] as const
   const produce = Effect.matchCauseEffect(execute, {
     onFailure: (cause) => Effect.fail({ cause }),

@@ -38,7 +38,9 @@ export const recordOffer = (
   const isRepeated = mayBeRemoved && !owner.isReadOnly && history.get(["deferred", `${queue}/${id}`]) === undefined
   // The function sees only the recorded exit, so it would not retry a failure. A retry would not cure a defect.
   const name = `${formatAddress(address)}: ${subject.name}`
-  const attempt = Effect.catchDefect(offer, (defect) => logWarning(`${name} cannot be repeated`, Cause.die(defect)))
+  const warning = `${name} cannot be repeated. If the element's job was removed, the execution keeps waiting. ` +
+    "Fix the cause, and run `workflows resume`"
+  const attempt = Effect.catchDefect(offer, (defect) => logWarning(warning, Cause.die(defect)))
   return calls.perform(frame.call, path, Exits.orDefectExit(exit)).pipe(
     Effect.tap(isRepeated ? services.outside(retryUntilSuccess({ component: "jobs", name }, attempt)) : Effect.void),
     Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),

@@ -35,8 +35,8 @@ export const END = "end"
 /** The key for which a function then waits until the driver has encoded its value, or has interrupted its children. */
 export const PREPARED = "prepared"
 
-export const SPINNING =
-  `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
+export const SPINNING = `the function has run ${MAX_OPS} operations without waiting, so it may be in an endless ` +
+  "loop. In a loop, give each activity, sleep and deferred a new name in each round"
 
 export const BLOCKED = `the function has waited over ${HOLD_TIMEOUT_MILLIS / 1_000} seconds for something that is ` +
   "not an event, such as a promise or a semaphore"

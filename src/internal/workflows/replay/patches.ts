@@ -85,7 +85,8 @@ export class Patches {
   /** Names a retired patch that may be the cause of a divergence. */
   describePassed(): string | undefined {
     return this.#passed &&
-      `${formatEvent(this.#passed)} is deprecated, but the execution may have taken its old code. Call patched again`
+      `${formatEvent(this.#passed)} is deprecated, but the execution may have taken its old code. Restore the old ` +
+        "code, and call DgenWorkflow.patched again instead of deprecatePatch"
   }
 
   /** Describes why the run may not go beyond its history. With `asker`, only the markers of that part count. */

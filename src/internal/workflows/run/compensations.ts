@@ -41,7 +41,8 @@ export const describeUnanswered = ({ unanswered }: Run): ReadonlyArray<string> =
   [...unanswered].filter(({ mayBeInEffect }) => mayBeInEffect()).map(({ key, name }) =>
     `it has succeeded without the value of the compensable activity ${formatElement(name)}, whose request may be in ` +
     `effect and is not compensated. Ask the provider for the idempotency key ${formatElement(key)}, and undo the ` +
-    "request by hand. In the workflow, fall back only after a refusal, and never race payments"
+    "request by hand if it has arrived. In the workflow, go on without a request's value only after a refusal, " +
+    "and never put a payment in a race"
   )
 
 /** Returns the warnings about requests that a forced retry has discarded, and that the function has not reached again. */

@@ -428,7 +428,8 @@ class Driver {
       onFailure: (error) => {
         run.isEnding = false
         run.stopsAtOnce = true
-        run.mismatch ??= `${Layout.problemOf(address, error)}. An interrupt compensates the execution`
+        run.mismatch ??= `${Layout.problemOf(address, error)}. ` +
+          "To end the execution and run its compensations, use `workflows interrupt`"
       }
     })
   }
@@ -462,7 +463,7 @@ class Driver {
   #stopForReuse(message: string): Next {
     this.#run.stopsAtOnce ||= !Replay.isBehind(this.#run)
     const advice = "Rename only the later calls, because the history has the first call under its present name. " +
-      "Or run an ordinary interrupt, which compensates the execution"
+      "Or run `workflows interrupt` without --unsafe, which compensates the execution"
     return this.#stop(`${message}. ${advice}`)
   }
 

@@ -113,7 +113,7 @@ const describe = (what: string, all: ReadonlyArray<Failure>): ReadonlyArray<stri
   if (all.length === 0) return []
   const failures = takeNamed(all)
   const rest = new Set(all.map(({ name }) => name)).size - failures.length
-  const more = rest === 0 ? [] : [`the problem names ${rest} more once these are given up`]
+  const more = rest === 0 ? [] : [`${rest} more have failed, and are named after you give these up`]
   const names = sanitizeText(failures.map(({ name }) => name).join(", "), MAX_NAMES_CHARS)
   const error = sanitizeText(formatThrownMessage(sanitizeThrown(Cause.squash(failures[0]!.cause))), MAX_ERROR_CHARS)
   return [`${failures.length === 1 ? names : `each of these ${failures.length}, ${names},`} ${what}: ${error}`, ...more]

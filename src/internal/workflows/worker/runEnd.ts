@@ -93,7 +93,9 @@ const describeResult = (run: Run, exit: Exits.AnyExit, result: Exits.StoredExit)
 const warnOfOpenRequests = (run: Run, { status }: State): Effect.Effect<void> =>
   Effect.forEach([
     ...run.mayLackCompensations ? [describeGivenUp(run)] : describeDiscarded(run),
-    ...run.finalizers.givenUp.map((name) => `an unsafe interrupt has given up ${name}, so its work may be missing`),
+    ...run.finalizers.givenUp.map((name) =>
+      `an unsafe interrupt has given up ${name}. Check whether its work is missing, and if so, do it by hand`
+    ),
     ...status === "succeeded" ? describeUnanswered(run) : []
   ], (problem) => {
     const { text } = describeFailure(run, problem, Cause.empty)

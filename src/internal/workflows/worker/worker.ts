@@ -107,7 +107,8 @@ const assignKey = Effect.fnUntraced(
     if (state.concurrencyKey !== undefined || limitsOf(workflow).concurrencyKey === undefined) return false
     const { startedAt, value } = history.get(["payload"]) ?? {}
     const payload = Values.decodeValue({ address, name: "the payload" }, workflow.payloadSchema, value)
-    const warning = `${formatAddress(address)}: the execution runs without a concurrency key`
+    const warning = `${formatAddress(address)}: the execution runs without a concurrency key, so no limit per key ` +
+      "applies to it. Fix the function concurrencyKey in DgenWorkflow.Limits, which has failed for this payload"
     const concurrencyKey = yield* payload.pipe(
       // The run reports a payload that does not decode.
       Effect.match({ onFailure: () => undefined, onSuccess: (decoded) => concurrencyKeyOf(workflow, decoded) }),

@@ -372,7 +372,9 @@ export class ConnectionPool {
 
   /** Closes all connections that have not responded lately, so that they do not time out one after the other. */
   #closeSuspects(): void {
-    const error = new ConnectionLost("the server did not respond on another connection, nor lately on this one")
+    const error = new ConnectionLost(
+      "the connection was closed, because the server did not respond on it or on another"
+    )
     this.#options.log.warn("the server did not respond to a query in time. Replacing the connections that are silent")
     // No waiter may receive a suspect in the meantime.
     const suspects = [...this.#usages]

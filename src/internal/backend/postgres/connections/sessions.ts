@@ -78,7 +78,10 @@ export const setUpSession = async (connection: Connection, log: DriverLog): Prom
   const [id, shortTimeouts] = row!
   connection.sessionId = id ?? undefined
   if (shortTimeouts === null) return
-  log.warn(`the role has a short ${shortTimeouts}, which cannot be changed through a pooler. Disable it for the role`)
+  log.warn(
+    `the role has a short ${shortTimeouts}, which cannot be changed through a pooler and can cancel a slow commit. ` +
+      "Set each such timeout to 0 with ALTER ROLE"
+  )
 }
 
 /** Lifts the limit on how long a session may be idle, which a listener without watches would reach. */

@@ -295,7 +295,7 @@ const logTurnFailure = (
     )
   }
   const consequence = verdict?.fate === "awaitFix"
-    ? "the message blocks the queue, and is not retried until you deploy a fix or retry it"
+    ? "the message blocks the queue, and is not retried until you deploy a fix or run `messages retry`"
     : "restarting the consumer"
   return logError(`${name}: ${subject} crashed; ${consequence}`, error instanceof HandlerCrash ? error.cause : cause)
 }

@@ -113,8 +113,8 @@ export class DeadLettered extends Schema.TaggedError<DeadLettered>("effect-dgen/
 
   override get message(): string {
     return `${this.server} ${this.tuid}: message "${this.tag}" was dead-lettered after ${this.attempts} failed attempts: ` +
-      `${this.cause}\nCheck before you send it again or requeue it: its caller may have given up or already sent it ` +
-      "again, and a locked handler may have acted"
+      `${this.cause}\nBefore you send the message again or requeue it, check that its work is still needed. Its ` +
+      "caller may have given up or already sent it again, and a locked handler may have acted on another system"
   }
 }
 
@@ -172,7 +172,7 @@ export class ServerStopped extends Schema.TaggedError<ServerStopped>("effect-dge
 ) {
   override get message(): string {
     return `${this.server} ${this.tuid}: stopped in this process: ${this.reason}. The state and queue are still stored. ` +
-      "A hosted server continues by itself on a host that can run it; any other must be started again"
+      "A hosted server continues by itself on a host that can run it. A started server must be started again"
   }
 }
 
@@ -188,7 +188,8 @@ export class ServerKilled extends Schema.TaggedError<ServerKilled>("effect-dgen/
   serverFields
 ) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the server's state was deleted. A hosted server is created again by its next message; any other must be started again`
+    return `${this.server} ${this.tuid}: the server's state was deleted. ` +
+      "A hosted server is created again by its next message. A started server must be started again"
   }
 }
 
@@ -388,6 +389,7 @@ export class IdempotencyKeyReused
     const key = JSON.stringify(this.idempotencyKey)
     return `${this.server} ${this.tuid}: message "${this.tag}" reuses the idempotency key ${key} of a different message or ` +
       "payload. A retry must be identical to the original; a new message needs a new key. " +
-      "If a deploy has just changed the payload's schema, this can be a retry whose original has taken effect"
+      "If a deploy has just changed the payload's schema, a real retry can also fail like this. In that case, the " +
+      "original may have taken effect, so read its outcome with the client's result(key) before you use a new key"
   }
 }

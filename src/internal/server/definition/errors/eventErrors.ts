@@ -44,6 +44,8 @@ export class UndecodableEvent extends Schema.TaggedError<UndecodableEvent>("effe
 ) {
   override get message(): string {
     return `${this.server} ${this.tuid}: the event ${this.cursor} cannot be decoded: ${this.problem}. ` +
-      (this.reason === "NewerVersion" ? "Upgrade this process" : "Correct the schema, or continue from its cursor")
+      (this.reason === "NewerVersion"
+        ? "Upgrade this process"
+        : "Correct the schema of the events, or skip this event by reading on from this error's cursor")
   }
 }

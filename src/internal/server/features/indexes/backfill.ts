@@ -286,7 +286,7 @@ class Backfill {
         const others = found.length > 1 ? ` (and ${found.length - 1} more servers)` : ""
         yield* logWarning(
           `${attributes.server} ${servers[visits.indexOf(found[0]!)]!.tuidText}${others}: has a problem in the ` +
-            `index "${attributes.index}": ${found[0]!.text}. The command "indexes problems" lists them all`
+            `index "${attributes.index}": ${found[0]!.text}. Run "indexes problems" to list all such servers`
         )
       }
       return servers.filter((_, i) => visits[i] === "failed")

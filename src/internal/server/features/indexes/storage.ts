@@ -274,11 +274,12 @@ export const isActive = (catalog: Catalog, id: string): boolean =>
 export const registrationProblem = (catalog: Catalog, index: IndexVersion): string | undefined => {
   const other = catalog.find(({ name, version }) => name === index.name && version === index.version)
   if (other !== undefined) {
-    return `version ${other.version} of "${other.name}" is stored with unique: ${other.unique}. Raise its version`
+    return `version ${other.version} of "${other.name}" is stored with unique: ${other.unique}. ` +
+      "Raise its version to change the option unique"
   }
   return catalog.length < MAX_REGISTRATIONS
     ? undefined
-    : `${MAX_REGISTRATIONS} indexes are registered. Drop those that are no longer used`
+    : `${MAX_REGISTRATIONS} indexes are registered, which is the limit. Remove unused ones with "indexes drop"`
 }
 
 /**

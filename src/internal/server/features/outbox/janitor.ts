@@ -175,7 +175,8 @@ const skipHeadIfDangling = Effect.fnUntraced(function*(tx: Attempt, definition: 
 })
 
 const repairHeads = Effect.fnUntraced(function*(tenant: TenantRuntime, definition: Definition) {
-  const warning = "a durable action was removed or damaged; continuing with the next one"
+  const warning = "a durable action was removed or damaged, and was skipped. The server's later actions continue. " +
+    "Check whether the skipped action's side effect has happened"
   let from: string | undefined
   do {
     const { next, repaired } = yield* runTransaction(tenant, (tx) => repairHeadsPage(tx, definition, from))
@@ -191,7 +192,7 @@ export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effec
     const stalledTags = new Map<string, ChangeTimer>()
     return runSweeper(tenant, {
       component: "jobs",
-      name: `${definition.name}: the outbox janitor`,
+      name: `${definition.name}: the periodic check for stuck durable actions`,
       pollMillis: INTERVAL_MILLIS,
       isJittered: true,
       pass: () => Effect.tap(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))

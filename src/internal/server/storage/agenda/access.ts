@@ -18,6 +18,7 @@
  * for a turn. It also cannot use the fence, because its reads are validated by comparing values.
  */
 import * as Effect from "effect/Effect"
+import { formatTuid } from "../../../base/diagnostics/formatTuid.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -55,7 +56,9 @@ const open = (agenda: Agenda): Effect.Effect<Agenda> => {
   if (!tx.isLookAhead) keys.wasSplit = row.isSplit
   if (row === DAMAGED) {
     agenda.split()
-    const warning = `${keys.ref.name}: a server's agenda could not be decoded. Any timers in its row were deleted`
+    const warning = `${keys.ref.name} ${formatTuid(keys.ref.tuid)}: the stored row with the server's timers could ` +
+      "not be decoded. Any timers in that row were deleted, and will not fire. Set them again, and run " +
+      "`effect-dgen tenants check` to find other damage"
     return Effect.as(logWarning(warning), agenda)
   }
   // A caller-managed transaction is validated by comparing values, and the fence has none.

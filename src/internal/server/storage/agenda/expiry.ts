@@ -83,7 +83,7 @@ export const runExpiry = (
   const { idempotencyRetentionMillis: retentionMillis, name } = definition
   return runSweeper(tenant, {
     component: "expiry",
-    name: `${name}: the expiry of idempotency records and waiting markers`,
+    name: `${name}: the deletion of expired idempotency records and records of waiting callers`,
     // A record is much cheaper to delete than a job, and each batch reads every shard.
     batchSize: 2 * MAX_CLEANUP_ITEMS,
     maxAttempts: MAX_ATTEMPTS,
@@ -106,7 +106,7 @@ export const startExpiry = (tenant: TenantRuntime, definition: Definition): Effe
   let cursor: string | undefined
   const scan = runSweeper(tenant, {
     component: "expiry",
-    name: `${name}: the scan for expired waiting markers`,
+    name: `${name}: the scan for expired records of waiting callers`,
     batchSize: SERVERS_PER_SCAN,
     pollMillis: SCAN_INTERVAL_MILLIS,
     firstPollMillis: SCAN_INTERVAL_MILLIS,

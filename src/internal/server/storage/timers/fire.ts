@@ -147,7 +147,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     processedCount++
     for (const key of chunkKeys) tx.clear(key)
     if (timer === undefined) {
-      warnings.push("a timer could not be decoded and was deleted")
+      warnings.push("a timer could not be decoded and was deleted. It will not fire, so set it again if you need it")
       continue
     }
     const record = yield* agenda.findTimer(timer.id)
@@ -155,7 +155,9 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     bytes += timer.message.length
     const occurrences = timer.recurrence && toOccurrences(timer.recurrence)
     if (timer.recurrence !== undefined && occurrences === undefined) {
-      warnings.push(`timer "${timer.id}" has an invalid schedule and fires for the last time`)
+      warnings.push(
+        `timer "${timer.id}" has an invalid schedule and fires for the last time. To keep it repeating, set it again`
+      )
     }
     const occurrence = unhandled.includes(timer) ? undefined : selectOccurrence(timer, occurrences, now)
     if (occurrence !== undefined) {
@@ -260,7 +262,10 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
       yield* reschedule(agenda, { ...timer, message }, record, next, MAX_TIMERS_PER_TRANSACTION + count)
       count++
       bytes += timer.message.length
-      warnings.push(`timer "${timer.id}" was set by a skewed clock and has been rescheduled`)
+      warnings.push(
+        `timer "${timer.id}" was set by a skewed clock and has been rescheduled. It may fire again for times for ` +
+          "which it has already fired. Synchronize the clocks of your machines"
+      )
     }
     if (count === previousCount) break
   }

@@ -34,7 +34,11 @@ export const exclusiveSection = <A, E, R>(
   Effect.callback<A, E>((resume) => {
     if (scheduler.root?.pollUnsafe() !== undefined) {
       return resume(
-        Effect.die(new TypeError("a fiber used the transaction after its handler had ended. Join the fiber"))
+        Effect.die(
+          new TypeError(
+            "a forked fiber used the transaction after its handler had ended. Join the fiber before the handler returns"
+          )
+        )
       )
     }
     const rollback = onFailure === "rollBack" ? tx.savepoint() : undefined

@@ -99,8 +99,9 @@ export class CommitMarker {
     const { attemptId } = tx
     return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined && this.hasUnknownCommit) {
-        const problem = "during the commit, this process's registration expired or the store lost it"
-        tx.fail(new CommitUnknown({ message: `the commit result is unknown: ${problem}` }))
+        const message = "the commit result is unknown, because the store's record of this process's commits has " +
+          "expired or was lost. The commit may have been applied. Check your data before you retry the transaction"
+        tx.fail(new CommitUnknown({ message }))
       }
       const isOwn = value?.length === attemptId.length &&
         Tuple.equalsBytes(value.subarray(0, TRANSACTION_ID_BYTES), attemptId.subarray(0, TRANSACTION_ID_BYTES))

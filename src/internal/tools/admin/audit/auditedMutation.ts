@@ -252,5 +252,8 @@ export const recordDenial = Effect.fnUntraced(function*(mutation: Mutation, inpu
   }))
   if (isRecorded) return
   const user = JSON.stringify(operator.user)
-  yield* logWarning(`${mutation.name} was denied to ${user}, whose denials exceed the audit trail's daily limit`)
+  yield* logWarning(
+    `${mutation.name} was denied to ${user}. The audit trail does not record this denial, because it has reached ` +
+      "its daily limit of denials"
+  )
 })

@@ -93,7 +93,7 @@ const KEYS = {
       Input.fromRule(
         Options.integer(0, MAX_COUNT),
         "integer",
-        "Only the keys with at least this many due. Can read every key"
+        "Only the keys with at least this many due jobs or executions. Can read every key"
       ),
       0
     )
@@ -126,7 +126,7 @@ const SET_LIMITS = {
     if (isSecret) {
       // The audit trail would keep the plain key of a successful change. After `InvalidOption`, it drops the input.
       const problem = "must be a digest, because the workflow's payload has redacted fields"
-      return yield* invalidOption("concurrencyKey", `${problem}. That of this key is ${printElement(key!)}`)
+      return yield* invalidOption("concurrencyKey", `${problem}. The digest of this key is ${printElement(key!)}`)
     }
     if ([maxRunning, rate, pausedUntil].every((change) => change === undefined)) {
       return yield* invalidOption("options", "must have maxRunning, rateLimit or pausedUntil")

@@ -172,7 +172,7 @@ const getJob = onJob(
   })
 )
 
-const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove the job"
+const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove the job with `jobs remove`"
 
 /**
  * Options of `Admin.jobs.requeue`.
@@ -193,7 +193,7 @@ const requireState = (actual: State, named: State | undefined): Effect.Effect<vo
   if (named === undefined ? !repeatsWork : named === actual) return Effect.void
   const advice = repeatsWork
     ? `To repeat its work even after a success, requeue it with the state "${actual}" (--state ${actual})`
-    : "Check the job again"
+    : "Check the job again with `jobs get`"
   const problem = `refers to a job that is ${actual}, not ${named ?? "pending or dead"}, so nothing was changed`
   return Pagination.refusedByTarget("id", `${problem}. ${advice}`)
 }

@@ -18,8 +18,8 @@ import { plural } from "../problems/problem.ts"
 
 type Noun = "job" | "durable action"
 
-const RISK =
-  "A provider that has forgotten an idempotency key acts again, and so does a workflow whose execution is gone."
+const RISK = "Work that was already done can happen twice. A provider, such as a payment service, acts again if it " +
+  "has forgotten the idempotency key. A workflow that the work starts runs again if its earlier execution is gone."
 
 const atLeast = (isExact: boolean): string => isExact ? "" : "at least "
 
@@ -43,7 +43,9 @@ export const warnOfAll = Effect.fnUntraced(function*(
   const ages = pages.flatMap(({ rows }) => rows.map(({ row }) => timeMillis - row.addedAt))
   const hasReadAll = pages.every(({ cursor }) => cursor === undefined)
   if (ages.length === 0) {
-    return hasReadAll ? `This requeues 0 ${noun}s.` : `This prefix has too many ${noun}s to count or date them. ${RISK}`
+    return hasReadAll
+      ? `This requeues 0 ${noun}s.`
+      : `This prefix has too many ${noun}s to tell how many this requeues, or how old they are. ${RISK}`
   }
   const count = prefix === undefined
     ? (yield* allReads(models.map((model) => Listing.countStates(model)))).reduce((sum, all) => sum + all[state], 0)

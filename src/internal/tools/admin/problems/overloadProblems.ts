@@ -18,8 +18,8 @@ const describe = (definition: string | null, processes: string) =>
     : {
       subject: { _tag: "Definition" as const, definition: sanitizeText(definition) },
       description: `Calls fail with Overloaded in ${processes}.`,
-      remedy:
-        "If its servers have other problems, solve those. Otherwise add processes, speed up the store or reduce the load."
+      remedy: "If the definition's servers have other problems, solve those first. Otherwise add processes, speed up " +
+        "the store or reduce the load."
     }
 
 export const overloadProblems = ({ processes }: Registry, nowMillis: number) => {

@@ -23,8 +23,10 @@ const toProblem = (removal: NextRemoval) => ({
     removal.data.replace(/[A-Z]/, (letter) => ` ${letter.toLowerCase()}`)
   } have not been removed.`,
   startedAt: toDateTime(removal.dueMillis),
-  remedy: "If `processes list` shows no process that runs it, start one. If the oldest expiry does not advance, read " +
-    "the logs and run `tenants check`. If it advances more slowly than the clock, add processes or reduce the load."
+  remedy: "Running hosts and workers remove expired data. If `processes list` shows none for this definition, job " +
+    "type or workflow, start one. Otherwise watch the age of this problem. If it grows as fast as the clock, nothing " +
+    "is being removed, so read the logs and run `tenants check`. If it grows more slowly, add processes or reduce " +
+    "the load."
 })
 
 export const removalReaders = (cutoffMillis: number) =>

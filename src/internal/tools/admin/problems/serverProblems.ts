@@ -104,7 +104,8 @@ export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, t
       _tag: "deadActions",
       description: `The durable action "${sanitizeText(tag)}" is dead after ${plural(row.attempts, "attempt")}.`,
       startedAt: toOptionalDateTime(row.endedAt),
-      remedy: "List them all with `servers durable-actions`. Fix the cause, then use `jobs requeue` or `jobs remove`.",
+      remedy: "List the server's actions with `servers durable-actions`. Fix the cause, then use `jobs requeue` to " +
+        "run a dead action again. To give the action up, use `jobs remove`.",
       error: sanitizeText(row.error),
       job: { type: toElementRow(model.type), id: toElementRow(entry!.key![1]) }
     }]
@@ -126,7 +127,8 @@ export const readIndexProblem = Effect.fnUntraced(function*(tx: Attempt, { name,
     _tag: "unindexed",
     description: `The server has a problem in version ${index.version} of the index "${sanitizeText(index.name)}".`,
     startedAt: undefined,
-    remedy: "Run `indexes problems`, and change the state or the index function.",
+    remedy: "Run `indexes problems` to see whether the server's key is a duplicate or cannot be computed. Then " +
+      "change the server's state or the index function.",
     error: sanitizeText(found[catalog.indexOf(index)]!.text)
   } satisfies Problem
 })
@@ -214,8 +216,8 @@ const undecodable: Rule = ({ head }) =>
 /** Time in which a live consumer breaks an expired lock. */
 const LOCK_EXPIRY_GRACE_MILLIS = 1_000
 
-const UNLOCK = "`servers unlock` requeues the message, so its side effects can happen again. " +
-  "It drops a priority or info message."
+const UNLOCK = "To break the lock, use `servers unlock`. That requeues the message, so its side effects can happen " +
+  "again. A priority or info message is dropped instead."
 
 const abandonedLock: Rule = ({ lock, nowMillis }) => {
   if (lock === undefined) return undefined
@@ -224,7 +226,7 @@ const abandonedLock: Rule = ({ lock, nowMillis }) => {
   const owner = lock.process === undefined ? "a process that has ended" : `${lock.process.name}, which is not alive`
   return {
     _tag: "abandonedLock",
-    description: `The lock of "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
+    description: `The lock of the message "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
     startedAt: isExpired ? lock.expiresAt : lock.acquiredAt,
     remedy: "Check with `processes list` that a process runs the server. " + UNLOCK
   }
@@ -252,7 +254,8 @@ const explainBlockingAction = (job: StoredJobRow | undefined) => {
   if (job === undefined) {
     return {
       status: "has a missing or damaged job",
-      remedy: "Run `tenants check`. A worker skips an action without a job. To skip a damaged one, use `jobs remove`."
+      remedy: "Run `tenants check` to see whether the job is missing or damaged. If it is missing, a worker skips " +
+        "the action. If it is damaged, skip the action with `jobs remove`."
     }
   }
   if (job.error !== "") {
@@ -299,7 +302,8 @@ const oldMessage: Rule = (facts) =>
     startedAt: facts.head.sentAt,
     remedy: facts.isUnattended
       ? "No live process runs the server. Start one."
-      : "If the server has no other problem, it is too slow or no process has started it. Watch it with `servers queue`.",
+      : "If the server has no other problem, it is too slow or no process has started it. Watch it with " +
+        "`servers queue`: if the first message changes, the server is running but slow.",
     messageId: facts.head.id
   }
 
@@ -308,8 +312,8 @@ const lateTimers: Rule = (facts) =>
     _tag: "lateTimers",
     description: "A timer is overdue.",
     startedAt: facts.timerDueAt,
-    remedy:
-      "If the server has no other problem, it is busy or no process runs it. Start one, or use `servers cancel-timer`."
+    remedy: "If the server has no other problem, it is busy or no process runs it. Check with `processes list` that " +
+      "a process runs the server. If the timer is no longer needed, use `servers cancel-timer`."
   }
 
 const deadLetters: Rule = ({ deadLetters: count }) =>
@@ -341,8 +345,8 @@ export const findProblems = (facts: ServerFacts): ReadonlyArray<Problem> => [
     _tag: "damaged",
     description: `Stored data is damaged: ${error}.`,
     startedAt: undefined,
-    remedy:
-      "Run `tenants check`. Restore a backup, or delete the message with `messages remove` or the server with `servers kill`."
+    remedy: "Run `tenants check` to find all damaged data. To get the data back, restore a backup. To go on without " +
+      "it, permanently delete a damaged message with `messages remove`, or the whole server with `servers kill`."
   })),
   ...RULES.flatMap((rule) => rule(facts) || [])
 ]

@@ -58,8 +58,9 @@ const slowActivity = Effect.fnUntraced(function*(
     description: `The activity "${sanitizeText(name)}" has been running for ${formatDuration(tx.timeMillis - since)} ` +
       "without reporting progress.",
     startedAt: toDateTime(since),
-    remedy: "If the activity hangs, give it a timeout. To run it again, restart its process, which " +
-      "`processes list` shows. If it is meant to take long, let it save its progress with checkLeaseTx."
+    remedy: "If the activity hangs, give it a timeout. To run it again, restart its process, which `processes list` " +
+      "shows. If the activity is meant to take long, let it report progress by committing a transaction that calls " +
+      "DgenWorkflow.checkLeaseTx."
   }
 })
 

@@ -166,7 +166,8 @@ interface Context {
 const isOld = (time: DateTime.Utc | undefined, { cutoffMillis }: Context): boolean =>
   time !== undefined && time.epochMilliseconds <= cutoffMillis
 
-const START_WORKER = "Start a process that runs it. `processes list` shows what each process runs."
+const START_WORKER = "Start a process that runs this work: layerWorker for a job type, toLayer for a workflow, or " +
+  "the definition's servers for a durable action. `processes list` shows what each process runs."
 
 const indexProblems = Effect.fnUntraced(function*(definition: string, index: IndexRow, { registry }: Context) {
   const { name, problems: { count }, status, version } = index
@@ -237,7 +238,8 @@ const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray
       startedAt: startedAt ?? lastError.at,
       // A damaged cursor is the only failure without attempts.
       remedy: attempts === 0
-        ? "Delete what it has derived and run `projections reset`, which delivers the events again. Or run `projections remove`."
+        ? "Delete the data that the projection has derived, and run `projections reset`, which delivers the events " +
+          "again. If the projection is no longer needed, run `projections remove` instead."
         : `Fix the cause of the error, and ${resume}.${skip}`,
       error: sanitizeText((source ?? "") + message)
     }]
@@ -271,7 +273,7 @@ const overdueProblem = ({ counts, isPaused, limits, type }: JobTypeRow, hasNoWor
     _tag: "overdueJobs",
     reason: "the workers have not claimed it",
     remedy: `Add ${capacity}, or raise their concurrency or the limits of the ${owner}.${stored} ` +
-      `\`${noun} keys\` shows whose backlog it is.`
+      `\`${noun} keys\` shows the backlog of each concurrency key.`
   } as const
 }
 
@@ -304,7 +306,7 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
   Effect.zipWith(peekState(tx, address), readStopCause(tx, address), (state, error) => ({
     _tag: "stoppedExecution" as const,
     description: state?.problem === undefined
-      ? "The execution was suspended by a failure, and waits to be retried."
+      ? "The execution was suspended by a failure, and waits until you retry it."
       : state.problem.kind === "finalizer"
       ? "The execution is stopped, because a compensation or a finalizer has not succeeded."
       : "The execution was stopped without being compensated.",
@@ -334,7 +336,8 @@ const failingExecution = Effect.fnUntraced(function*(tx: Attempt, { id, workflow
     _tag: "failingExecution" as const,
     description: "The execution's last run has failed. It is retried automatically.",
     startedAt: toDateTime(job.addedAt),
-    remedy: "Deploy a version that can run it, or give it up with `workflows interrupt --unsafe`.",
+    remedy: "Read the error, and deploy a version that can run the execution. Or give the execution up with " +
+      "`workflows interrupt --unsafe`, after which compensations may be missing.",
     error: sanitizeText(job.error)
   }
 })
@@ -374,12 +377,14 @@ const jobTypeProblems = Effect.fnUntraced(function*(type: Tuple.Element, context
   if (row.counts.pending + row.counts.running > 0) problems.push(...yield* failingJobProblems(tx, type))
   if (row.counts.dead > 0) {
     const [oldest] = (yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "dead", limit: 1 }))).rows
+    const dead = plural(row.counts.dead, row.action === undefined ? "job" : "durable action")
     problems.push({
       _tag: "deadJobs",
       subject,
-      description: `There are dead ${row.action === undefined ? "jobs" : "durable actions"}: ${row.counts.dead}.`,
+      description: `${dead} ${row.counts.dead === 1 ? "is" : "are"} dead and will not be retried.`,
       startedAt: oldest && toDateTime(oldest.row.endedAt),
-      remedy: "Read the errors with `jobs list --state dead`, then use `jobs requeue` or `jobs remove`.",
+      remedy: "Read the errors with `jobs list --state dead`. Fix the cause, then use `jobs requeue` to run the work " +
+        "again. To give the work up, use `jobs remove`.",
       error: oldest && sanitizeText(oldest.row.error)
     })
   }

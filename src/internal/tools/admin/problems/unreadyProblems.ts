@@ -15,12 +15,13 @@ const EXPIRY_MILLIS = 30_000
 const CAUSES = {
   clock: {
     reason: "its clock is far from the database's",
-    remedy:
-      "Correct the clock of its machine, or that of the database. Its log has the difference. It needs no restart."
+    remedy: "Correct the clock of the process's machine, or that of the database. The process's log shows the " +
+      "difference. You need not restart the process."
   },
   queries: {
     reason: "its queries keep timing out or losing their connection while its heartbeats succeed",
-    remedy: "Check the network between it and the store, such as the MTU, or stop it so that others take its work."
+    remedy: "Check the network between the process and the store, for example its maximum packet size (MTU). Or stop " +
+      "the process, so that other processes take over its work."
   }
 }
 

@@ -261,7 +261,7 @@ export const indexOperations = {
   }),
   problems: Operation.list("indexes.problems", {
     arguments: INDEX,
-    description: "List the duplicates of an index, and the servers that it cannot cover",
+    description: "List the servers whose keys in an index are duplicates or cannot be computed",
     limit: { default: 100, max: 1_000 },
     run: readProblems,
     columns: ({ holder, kind, problem, tuid }) => ({ TUID: tuid, KIND: kind, "SAME KEY AS": holder, PROBLEM: problem })

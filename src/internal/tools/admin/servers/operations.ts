@@ -182,7 +182,8 @@ export const serverOperations = {
     ownsTransactions: true,
     confirm: Effect.fnUntraced(function*(server) {
       const { deadLetters, queueLength, timers } = yield* ServerDetail.getServer(server)
-      const contents = `its state, ${queueLength} messages, ${deadLetters} dead letters, ${timers} timers`
+      const contents = `its state, ${plural(queueLength, "message")}, ${plural(deadLetters, "dead letter")} and ` +
+        plural(timers, "timer")
       return `Permanently delete ${nameOf(server)} with ${contents}?`
     }),
     run: ServerAdmin.kill,

@@ -132,14 +132,17 @@ const readParents = Effect.fnUntraced(function*({ address: { id, workflow }, tx 
 // --- problems ---
 
 const STOP_REMEDIES = {
-  mismatch: "Deploy a version that fits its history, which continues it, or give it up with " +
-    "`workflows interrupt --unsafe`, after which compensations may be missing.",
-  finalizer: "An activity that has crashed is tried again for 12 hours, so roll back or fix its cause. An optional " +
-    "clean-up must catch its error inside the activity. Any other failure is not tried again. To settle the case " +
-    "yourself, first give it up with `workflows interrupt --unsafe`, which lets the execution go on without it. Then " +
-    "ask the provider, and do the missing work by hand.",
-  lostRuns: "Fix what crashes the process and run `workflows resume`, or compensate it with `workflows interrupt`.",
-  operator: "Run it again from that step with `workflows retry --from`, or let it go on with `workflows resume`.",
+  mismatch: "Deploy a version that fits the execution's history, and the execution continues by itself. Or give " +
+    "the execution up with `workflows interrupt --unsafe`, after which compensations may be missing.",
+  finalizer: "If the compensation or finalizer has crashed in an activity, that activity is tried again for 12 " +
+    "hours, so roll back the deploy or fix the cause. Any other failure is not tried again. To do the work of the " +
+    "compensation or finalizer yourself, first give it up with `workflows interrupt --unsafe`, which lets the " +
+    "execution go on without it. Then ask the provider what has arrived, and do the missing work by hand. An " +
+    "optional clean-up must catch its error inside the activity, or it stops the execution too.",
+  lostRuns: "Fix what crashes the process, and run `workflows resume`. Or end the execution with " +
+    "`workflows interrupt`, which runs its compensations.",
+  operator: "To run the execution again from that activity, use `workflows retry --from` with the activity's name. " +
+    "To keep the activity's result and let the execution go on, use `workflows resume`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
 }
 
@@ -165,7 +168,9 @@ const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<E
   const { id, type } = job
   return Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), "snapshot"), (bytes) => {
     if (bytes !== undefined && decodeRow(bytes)?.state !== "dead") return undefined
-    const advice = bytes === undefined ? "was removed. Resume the execution to add it again" : "is dead. Requeue it"
+    const advice = bytes === undefined
+      ? "was removed. Resume the execution with `workflows resume` to add the job again"
+      : "is dead. Requeue it with `jobs requeue`"
     return { kind: "queueElement", message: `The job ${printElement(id)} of type ${printElement(type)} ${advice}.` }
   })
 }
@@ -243,21 +248,27 @@ const readProgress = Effect.fnUntraced(function*(
   if (state.status === "stopped") {
     return report(
       "stopped",
-      "The execution was suspended after a failure. Fix the cause and retry it, or interrupt it."
+      "The execution was stopped after a failure. Fix the cause and retry it with `workflows retry`, or end it with " +
+        "`workflows interrupt`."
     )
   }
   if (isDamaged) {
-    return report("noJob", "The execution's job is damaged. Remove the job, and then resume the execution.")
+    return report(
+      "noJob",
+      "The execution's job is damaged. Remove the job with `jobs remove`, and then run `workflows resume`."
+    )
   }
   const needsJob = state.status === "running" || waits.some(({ deadlineAt }) => deadlineAt !== undefined)
   if (needsJob && job?.state !== "pending") {
-    return report("noJob", "The execution has no job that could run it. Resume the execution.")
+    return report("noJob", "The execution has no job that could run it. Resume it with `workflows resume`.")
   }
   const overdueMillis = job?.state === "pending" ? tx.timeMillis - job.scheduledAt : -Infinity
   if (overdueMillis >= 0 && settings?.isPaused === true) {
-    return report("paused", `The job type ${printElement(jobScope.model.type)} is paused. Resume the job type.`)
+    return report("paused", `The job type ${printElement(jobScope.model.type)} is paused. Run \`jobs resume\`.`)
   }
-  if (overdueMillis >= 0 && (yield* isPausedIn(tx))) return report("paused", "The tenant is paused. Resume the tenant.")
+  if (overdueMillis >= 0 && (yield* isPausedIn(tx))) {
+    return report("paused", "The tenant is paused. Run `tenants resume`.")
+  }
   if (overdueMillis >= 0 && lacksWorker) return noWorker
   const mayWaitForLimit = running > 0 || hasRateLimit || obstacle !== undefined
   if (overdueMillis >= UNCLAIMED_MILLIS && !mayWaitForLimit) {

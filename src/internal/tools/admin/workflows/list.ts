@@ -204,7 +204,10 @@ export const resolveKey = Effect.fnUntraced(function*<I extends Layout.Address>(
 
 export const requireIntact = (state: Layout.State | undefined): Effect.Effect<Layout.State, InvalidOption> =>
   state === undefined
-    ? Pagination.refusedByTarget("id", "refers to an execution whose state row is damaged. Remove it with force")
+    ? Pagination.refusedByTarget(
+      "id",
+      "refers to an execution whose state row is damaged. Remove it with `workflows remove --force`"
+    )
     : Effect.succeed(state)
 
 // --- workflows ---

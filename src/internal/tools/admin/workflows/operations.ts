@@ -106,9 +106,11 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
   /**
    * Runs a failed or stopped execution again from the step `from`, which defaults to the one that has failed. It discards
    * all attempts of that step and all later events, so later steps run again, even those of other branches and
-   * transactions that have committed. Timers that had not ended before the step start again. Earlier steps, received
-   * signals and the results of children are kept, except that `discardSignals` discards the later signals.
-   * With `dryRun: true`, it only returns what would be repeated.
+   * transactions that have committed. Earlier steps, received signals and the results of children are kept, except
+   * that `discardSignals` discards the later signals. With `dryRun: true`, it only returns what would be repeated.
+   *
+   * A timeout or an `Effect.sleep` that had not ended before the step starts again. A `DurableClock.sleep` in the
+   * workflow's function keeps its deadline if it began before the step, so it may end at once.
    *
    * A retry never changes an idempotency key.
    *
@@ -248,7 +250,8 @@ const report = (address: Layout.Address, outcome: string): string => `${Layout.f
 
 const FINISHED = "it had already finished, so nothing was changed"
 
-const REMOVAL_WARNING = `If the execution is to repeat its work, remove its children too. ${RESTART_ADVICE}`
+const REMOVAL_WARNING = "To repeat the execution's work, remove its children too, because they keep their results. " +
+  RESTART_ADVICE
 
 /** An unsafe interrupt of a stopped execution can leave a refund unmade, so its question says what is given up. */
 const askToInterrupt = Effect.fnUntraced(
@@ -259,7 +262,8 @@ const askToInterrupt = Effect.fnUntraced(
     const state = unsafe ? yield* Layout.peekState(tx, address) : undefined
     const names = state === undefined ? [] : yield* readFailedFinalizers(tx, address, state)
     if (names.length > 0) {
-      return "What you give up is never tried again. Afterwards, ask the provider, and do any missing work by hand. " +
+      return "What you give up is never tried again. Afterwards, ask the provider whether it has arrived, " +
+        "and do any missing work by hand. " +
         `For ${execution}, give up ${names.join(", and ")}?`
     }
     return state?.problem?.kind === "mismatch"

@@ -48,11 +48,11 @@ import { isStoppedFor } from "./stop.ts"
 
 const REFUSALS = {
   status: "only a failed or stopped execution can be retried. `workflows stop-all` stops unfinished ones",
-  cancelled:
-    "it was interrupted before it failed, as when one of its finalizers is given up, so this execution is over",
-  finalizing: "it is stopped in its compensations or finalizers, or on its way there after an interrupt, so this " +
-    "execution is over. A retry could leave its requests in effect, and --force does not override that. " +
-    "Follow the advice of `workflows get` until it has ended",
+  cancelled: "it was interrupted before it failed, for example to give up a finalizer. A retry cannot undo an " +
+    "interrupt, so this execution is over",
+  finalizing: "it is stopped in its compensations or finalizers, or an interrupt is about to run them, so this " +
+    "execution is over. A retry could leave its requests in effect without a compensation, and --force does not " +
+    "override that. Follow the advice of `workflows get` until the execution has ended",
   ambiguous: "the function went on after its latest failed step, and ended with another error. " +
     "Name the step to start from with --from or { from }"
 }
@@ -93,7 +93,7 @@ const RISKS = {
   wrong: {
     reason: "ambiguous",
     problem: "It would keep the results because of which the execution was stopped",
-    advice: "To discard them, name the first with --from or { from }."
+    advice: "To discard those results, name the earliest of these steps with --from or { from }."
   },
   committed: {
     reason: "committed",
@@ -154,6 +154,7 @@ export interface RetryOptions {
    * - repeat a committed `activityTx` or `activitySql`
    * - discard a `compensable` request that has no answer, and send it again for another twelve hours. Ask the provider
    *   first. If the request has arrived, interrupt the execution instead.
+   * - keep the result of an activity because of which the execution was stopped
    * - keep an interrupted child
    * - keep work of `startedLater` that is unfinished
    */

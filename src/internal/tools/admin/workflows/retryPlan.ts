@@ -38,8 +38,8 @@ export interface RetryPlan {
  * Advice for starting a removed execution again. Its idempotency keys derive from whatever starts it, so a second
  * attempt of the same job would give it the same keys.
  */
-export const RESTART_ADVICE = "Start it again from outside, and not through a retry of the job that started it: " +
-  "that would repeat its idempotency keys, so a provider would not charge again."
+export const RESTART_ADVICE = "Start the execution again from outside any job, for example from a script. " +
+  "A retry of the job that started it would repeat its idempotency keys, so a provider would not charge again."
 
 /** Returns a sentence with the first `max` items, or nothing if there are none. */
 export const sentence = (start: string, items: ReadonlyArray<string>, max = 30): string =>
@@ -61,7 +61,7 @@ export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string =>
 
 export const formatStartedLater = (names: ReadonlyArray<string>): string =>
   sentence(
-    "Was started at or after that step, and keeps its payload",
+    "Was started at or after the retried step, and keeps its old payload",
     names.map((name) => printElement(name))
   )
 

@@ -13,6 +13,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import * as Deployment from "../../../../Deployment.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { plural } from "../../admin/problems/problem.ts"
 import * as Arguments from "../arguments.ts"
 import { inSelectedTenants } from "../eachTenant.ts"
 import { CheckFailed, StoreUnreadable } from "../errors.ts"
@@ -86,7 +87,7 @@ export const deployCheckCommand = Command.make(
     under: Arguments.under,
     complete: Arguments.flag(
       "complete",
-      "The layer is the tenant's only code, so a stored name without code is a finding"
+      "The layer has all of the tenant's code. Stored work for which it has no code is then a finding, not a warning"
     ),
     sample: Arguments.optionalInt("sample", "Check only about the first N objects of each kind and name")
   },
@@ -96,7 +97,9 @@ export const deployCheckCommand = Command.make(
       const report = yield* checkWithProgress(layer, { complete, sample })
       yield* json ? writeJson(report) : writeReport(report)
       if (report.findings.length === 0) return
-      return yield* new CheckFailed({ message: `findings: ${report.findings.length}. Do not deploy this code` })
+      return yield* new CheckFailed({
+        message: `the check has ${plural(report.findings.length, "finding")}. Do not deploy this code`
+      })
     })
     yield* Effect.catchTag(inSelectedTenants(selection, check, { onUnreadable }), "BackendError", onUnreadable)
   })

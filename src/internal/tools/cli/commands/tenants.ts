@@ -10,10 +10,11 @@ import * as Admin from "../../../../Admin.ts"
 import * as Tenant from "../../../../Tenant.ts"
 import { formatTenantPath } from "../../../store/tenant/path.ts"
 import type { CheckProgress, Finding } from "../../admin/check/finding.ts"
-import { formatCount, formatTime } from "../../admin/display/format.ts"
+import { formatTime } from "../../admin/display/format.ts"
 import { jobTypeOperations } from "../../admin/jobs/jobTypes.ts"
 import { pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
+import { plural } from "../../admin/problems/problem.ts"
 import type { DefinitionRow, Stats } from "../../admin/tenants/stats.ts"
 import { workflowOperations } from "../../admin/workflows/operations.ts"
 import * as Arguments from "../arguments.ts"
@@ -76,7 +77,9 @@ const stats = Command.make(
     yield* writeTable(types, jobTypeOperations.types.columns)
     if (workflows.length > 0) yield* write("\n")
     yield* writeTable(workflows, workflowOperations.types.columns)
-    if (problems.count > 0) yield* write(`\nproblems: ${formatCount(problems)}. Run \`effect-dgen tenants problems\`\n`)
+    if (problems.count === 0) return
+    const found = `${problems.isAtLeast ? "at least " : ""}${plural(problems.count, "problem")}`
+    yield* write(`\nThe tenant has ${found}. Run \`effect-dgen tenants problems\` for details.\n`)
   }, (print, options) => inTenant(options, print))
 ).pipe(Command.withDescription("Show summary statistics for a tenant"))
 
@@ -114,7 +117,7 @@ const check = Command.make(
     else yield* writeLine(summary)
     if (problems > 0) {
       return yield* new CheckFailed({
-        message: `problems found: ${problems}. See docs/operations/troubleshooting.md for how to repair them`
+        message: `the check found ${plural(problems, "problem")}. See docs/operations/troubleshooting.md for repairs`
       })
     }
     if (!options.json) yield* writeLine("no problems found")

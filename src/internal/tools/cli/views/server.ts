@@ -7,6 +7,7 @@ import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { formatAge, formatAgo, formatTime } from "../../admin/display/format.ts"
+import { plural } from "../../admin/problems/problem.ts"
 import type { ServerDetail } from "../../admin/servers/detail.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
 import { detailView, printMutation, view } from "../commands/adminOperations.ts"
@@ -28,7 +29,7 @@ const failingMessageFields = (
     ...toLines("error", lastError?.stack),
     [
       "failing",
-      `${tag} ${id}, failed attempts: ${attempts}${lastError ? `, last ${formatAgo(lastError.at, now)}` : ""}`
+      `${tag} ${id}, ${plural(attempts, "failed attempt")}${lastError ? `, last ${formatAgo(lastError.at, now)}` : ""}`
     ],
     ["next retry", nextRetryAt && formatTime(nextRetryAt)],
     ["repair", `effect-dgen messages retry ${address}`],
@@ -50,7 +51,7 @@ const detailFields = (detail: ServerDetail, now: number): ReadonlyArray<Field> =
     ["tuid", detail.tuid.text],
     ["server", formatDefinition(detail)],
     ["queued", `${detail.queueLength}${oldestAt ? `, oldest sent ${formatAgo(oldestAt, now)}` : ""}`],
-    ["lock", lock ? `${held}, failed attempts: ${lock.attempts ?? 0}` : "free"],
+    ["lock", lock ? `${held}, ${plural(lock.attempts ?? 0, "failed attempt")}` : "free"],
     ["locked", locked && `${locked.tag} ${locked.id} ${formatValueInline(locked.payload)}`],
     ["held by", lock?.process && `${lock.process.name}${lock.process.isAlive ? "" : " (not alive)"}`],
     ["actions", `${detail.pendingActions} pending`],

@@ -80,7 +80,7 @@ export const checkOrigin = (
   kind: RequestKind
 ): Effect.Effect<void, RequestError> => {
   if (hosts !== undefined && !hosts.has(requestHost(request) ?? "")) {
-    return refuse(403, "This host name is not allowed. Open the URL that was printed at startup.")
+    return refuse(403, "This host name is not allowed. Open the URL that the CLI printed, or add the name to `hosts`.")
   }
   // Following a link to the page is safe: it changes nothing, and only an authorized user sees data.
   const { origin, "sec-fetch-mode": mode } = request.headers
@@ -129,7 +129,8 @@ export const runRule = Effect.fnUntraced(function*<A extends object, E, R>(
   let misuse: TypeError | undefined
   const reject = (what: string): never => {
     misuse = new TypeError(
-      `authorize has ${what}. Read only request, tenant, operation and isWrite, each by its name. ` +
+      `the dashboard's authorize function has ${what}, so the request was denied. ` +
+        "The function may only read the fields request, tenant, operation and isWrite, each by its name. " +
         "The dashboard does not authorize single objects, so admit only operators"
     )
     throw misuse

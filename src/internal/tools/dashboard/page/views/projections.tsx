@@ -135,8 +135,9 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
       body={{ operation: "projections.remove", definition, name }}
     >
       <code>{name}</code>{" "}
-      will lose its cursor and its pending deletions, and receive no more events, and retention will no longer wait for
-      it. A process that starts it again begins where its option <code>from</code> says.
+      will lose its cursor, and receive no more events or deletions of servers. Retention will no longer keep the events
+      that the projection has not consumed. If a process starts the projection again, its option <code>from</code>{" "}
+      decides where it begins.
     </MutationButton>
   </span>
 )

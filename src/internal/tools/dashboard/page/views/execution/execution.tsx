@@ -122,8 +122,8 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           question="Interrupt this execution?"
           body={{ operation: "workflows.interrupt", workflow, id }}
         >
-          Activities in progress will end normally. It will then interrupt its children safely, so that their activities
-          end normally too, and run its compensations.
+          Activities in progress will end normally. The execution will then interrupt its children, whose activities end
+          normally too, and run its compensations.
         </MutationButton>
       )}
       {failedFinalizers && (
@@ -135,8 +135,8 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           body={{ operation: "workflows.interrupt", workflow, id, unsafe: true }}
         >
           This gives up{" "}
-          {failedFinalizers.join(", and ")}. What you give up is never tried again. Afterwards, ask the provider, and do
-          any missing work by hand.
+          {failedFinalizers.join(", and ")}. What you give up is never tried again. Afterwards, ask the provider, such
+          as your payment service, what has arrived, and do any missing work by hand.
         </MutationButton>
       )}
       {isOpen && !failedFinalizers && (
@@ -147,10 +147,11 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           question="Interrupt this execution and its activities?"
           body={{ operation: "workflows.interrupt", workflow, id, unsafe: true }}
         >
-          Activities in progress will be interrupted, and what they have done will not be compensated. A compensable
-          activity is compensated, and first runs again unless the execution is stopped. Children are always interrupted
-          safely, so their activities continue until you interrupt each child unsafely too. The execution will then run
-          its compensations. If the code does not fit its history, some or all of them may be missing.
+          Activities in progress will be interrupted, and what they have done will not be compensated. Only a
+          compensable request is still compensated. Unless the execution is stopped, that request is first sent again.
+          Children get an ordinary interrupt, so their activities continue until you interrupt each child unsafely too.
+          The execution will then run its compensations. If the code does not fit the execution's history, some or all
+          compensations may never run.
         </MutationButton>
       )}
       <MutationButton
@@ -166,8 +167,8 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
             "parents will get a defect. To run the compensations, interrupt it instead."
           : "It will be permanently deleted with its history. Executing the same payload will then start a new execution." +
             (hasOpenParent ? " A parent that has not received its result will get a defect." : "")}{" "}
-        Its children keep their results. If a retry of the same job starts it again, it repeats its idempotency keys, so
-        a provider does not charge again.
+        Its children keep their results. To repeat the execution's work, start it again from outside any job. A retry of
+        the job that started it would repeat its idempotency keys, so a provider would not charge again.
       </MutationButton>
     </>
   )

@@ -134,7 +134,7 @@ export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage;
         body={{ ...body, operation: letter === undefined ? "deadLetters.requeueAll" : "deadLetters.requeue" }}
       >
         {subject} will move to the end of the queue, with no failed attempts.
-        {letter === undefined && " Calls are excepted, and stay in place."} {advice}
+        {letter === undefined && " Calls are not requeued, and remain dead letters."} {advice}
       </MutationButton>
       <MutationButton
         tone="danger"
