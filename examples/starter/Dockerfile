@@ -8,8 +8,8 @@ COPY src ./src
 # named volume at /data.
 ENV HOST=0.0.0.0
 VOLUME /data
-# In a small container, Node's default makes garbage collection take much of the CPU time.
-# This setting needs a container with at least 512 MB of memory.
+# In a small container, Node's default makes garbage collection take much of the CPU
+# time. This setting needs a container with at least 512 MB of memory.
 ENV NODE_OPTIONS=--max-semi-space-size=32
 USER node
 EXPOSE 3000

@@ -10,7 +10,7 @@ import { folder, install, run } from "./tarball.mjs"
 
 const manifest = JSON.parse(readFileSync("package.json", "utf8"))
 
-const [, REQUIRE_BANNER] = /--banner:js="(.*)"/.exec(readFileSync("docs/operations/deploying.md", "utf8"))
+const [, REQUIRE_BANNER] = /--banner:js="([^"]*)"/.exec(readFileSync("docs/operations/deploying.md", "utf8"))
 
 /** Each function returns a minified bundle in one file. It has only the documented settings, and a warning is a failure. */
 const BUNDLERS = {

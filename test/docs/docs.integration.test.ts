@@ -131,7 +131,8 @@ describe("type checking of code blocks", () => {
     rejected.forEach((block, index) => {
       const blockErrors = errors().filter((text) => text.includes(blockFileName(block)))
       assert.strictEqual(blockErrors.length, 1, block.location)
-      assert.include(blockErrors[0], messages[index]!.code.trim())
+      // The page wraps the compiler's one line.
+      assert.include(blockErrors[0], messages[index]!.code.trim().replaceAll("\n", " "))
     })
   })
 })

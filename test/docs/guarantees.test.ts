@@ -17,8 +17,14 @@ const titlePatterns = (code: string): ReadonlyArray<RegExp> =>
 
 const hasTest = (code: string, title: string): boolean => titlePatterns(code).some((pattern) => pattern.test(title))
 
-/** The text under each heading but the page's title, without the headings that only group others. */
-const sections = read(PAGE).split(/^#{2,} /m).slice(1).filter((section) => section.trim().includes("\n"))
+/** Each guarantee is a section of the third level. The headings of the second level only group them. */
+const sections = read(PAGE).split(/^(?=#{2,} )/m).filter((section) => section.startsWith("### "))
+  .map((section) => section.slice("### ".length))
+
+/** The collapsed list with which a guarantee ends. */
+const TEST_LIST = /^<details>\n<summary>Tests<\/summary>\n\n((?:- .+\n)+)\n<\/details>$/gm
+
+const testListOf = (section: string): string => Array.from(section.matchAll(TEST_LIST), ([, list]) => list).join("")
 
 describe("guarantees", () => {
   it("the page has the seven guarantees of the source design", () => {
@@ -27,17 +33,27 @@ describe("guarantees", () => {
 
   for (const section of sections) {
     it(`the guarantee "${section.split("\n", 1)[0]}" links to tests that exist, by their titles`, () => {
-      const paragraph = section.split(/^Tests?: /m)[1] ?? ""
-      const links = [...paragraph.matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)]
+      const links = [...testListOf(section).matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)]
       assert.isNotEmpty(links)
-      const inTable = section.matchAll(/\| \[([^\]]+)\]\(([^)]+)\) \|$/gm)
-      for (const [, title, target] of [...links, ...inTable]) {
+      for (const [, title, target] of links) {
         const file = posix.join(posix.dirname(PAGE), target!)
         assert.isTrue(file.endsWith(".test.ts") && tests.includes(file), `${file} is not a test file`)
         assert.isTrue(hasTest(read(file), title!), `${file} has no test "${title}"`)
       }
     })
   }
+
+  it("the page links to tests only in the lists that are checked", () => {
+    const countLinks = (text: string) => text.split(".test.ts)").length - 1
+    assert.strictEqual(countLinks(sections.map(testListOf).join("")), countLinks(read(PAGE)))
+  })
+
+  it("each case in the table of payment keys has a test", () => {
+    const section = sections.find((text) => text.startsWith("When a payment's key changes"))!
+    const cases = section.match(/(?<=^\| )\d+(?= \|)/gm)
+    assert.isNotNull(cases)
+    assert.deepStrictEqual(testListOf(section).match(/(?<=^- Case )\d+(?=: \[)/gm), cases)
+  })
 
   it("a title matches only a whole title of a test that runs", () => {
     const code = [

@@ -34,7 +34,7 @@ const [sqliteBackup, sqliteRestore, dump, restore, fdbBackup, fdbRestore, move, 
 )
 const [restoreCopy, restoreTenant, ...otherRestores] = blocksOf("how-to/partial-restore")
 const [vacuum, ...otherSqlite] = blocksOf("operations/sqlite")
-const [grantApp, grantReaders, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
+const [grantApp, grantReaders, memory, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
 const [installRoutines, subscribe, switchOver, ...otherPostgres] = blocksOf("operations/postgresql")
 const [pause, resume, check, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)[^`]+/gm)!
 
@@ -294,6 +294,22 @@ it.live(
         (yield* shell(`npx effect-dgen servers list --store "${urlOf("support")}" --tenant app`)).stdout,
         "Counter"
       )
+    }),
+  TIMEOUT_MILLIS
+)
+
+it.live(
+  "the documented queries about memory find the index and the commits",
+  () =>
+    Effect.gen(function*() {
+      const settings = ["shared_preload_libraries=pg_stat_statements", "track_io_timing=on"]
+      const { run, url } = yield* scopedServer(() => startServer(settings))
+      yield* Effect.promise(() => run("CREATE EXTENSION pg_stat_statements"))
+      yield* enqueue(PostgresBackend.layer({ url }))
+      const [{ server_version_num }] = yield* Effect.promise(() => run("SHOW server_version_num"))
+      const queries = server_version_num < 170_000 ? memory! : memory!.replace("(blk_read", "(shared_blk_read")
+      const [{ total_ms }] = yield* Effect.promise(() => run(queries))
+      assert.isAbove(total_ms, 0)
     }),
   TIMEOUT_MILLIS
 )

@@ -1,16 +1,14 @@
-/** Runs the code of "Share a mutex between workflows" in docs/guides/operating-workflows.md. */
+/** Runs the code of docs/how-to/workflow-mutex.md. */
 import { assert, it } from "@effect/vitest"
 import { Array, Effect, Layer, Logger, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { Activity, DurableClock, Workflow } from "effect/workflow"
-import { markdownBlocks } from "./documents.ts"
 import { importCode } from "./importCode.ts"
+import { programSource } from "./programs.ts"
 
-const { code } = markdownBlocks("docs/guides/operating-workflows.md").find((block) =>
-  block.code.includes("class Mutex")
-)!
+const code = programSource("workflowMutex")
 const { MutexHost, holdMutex }: { MutexHost: Layer.Layer<never>; holdMutex: (name: string) => Effect.Effect<void> } =
   await importCode("workflow-mutex", `${code}\nexport { MutexHost, holdMutex }`)
 

@@ -1,14 +1,14 @@
-/** Runs the code of "Query or update a running workflow" in docs/guides/workflows.md, as the guide has it. */
+/** Runs the code of docs/how-to/workflow-queries.md, as the page has it. */
 import { assert } from "@effect/vitest"
 import { Clock, DateTime, Effect, Fiber, Layer, Logger, Stream } from "effect"
 import { type DgenServer, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { inTenant, otherTenantLayer } from "../server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
-import { markdownBlocks } from "./documents.ts"
 import { importCode } from "./importCode.ts"
+import { programSource } from "./programs.ts"
 
-const { code } = markdownBlocks("docs/guides/workflows.md").find((block) => block.code.includes("const ReviewHost"))!
+const code = programSource("workflowQueries")
 
 const { Expense, ExpenseWorker, Review, ReviewHost } = await importCode(
   "workflow-queries",

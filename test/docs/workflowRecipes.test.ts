@@ -1,4 +1,4 @@
-/** Runs the first example and "Sleep until a date" of docs/guides/workflows.md, and the payments of docs/how-to/sagas.md, with faults. */
+/** Runs the order and "Sleep until a date" of docs/guides/workflows.md, and the payments of docs/how-to/sagas.md, with faults. */
 import { assert, it } from "@effect/vitest"
 import { Array, Console, DateTime, Effect, Fiber, Layer, Logger, Option, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
@@ -8,16 +8,15 @@ import { Workflow } from "effect/workflow"
 import { markdownBlocks } from "./documents.ts"
 import { importCode } from "./importCode.ts"
 
-/** Returns the blocks of a page that contain the texts, each without the program that runs it. */
+/** Returns the blocks of a page that contain the texts. */
 const codeOf = (page: string, ...texts: Array<string>) =>
-  texts.map((text) => markdownBlocks(page).find(({ code }) => code.includes(text))!.code.split("const program")[0])
-    .join("\n")
+  texts.map((text) => markdownBlocks(page).find(({ code }) => code.includes(text))!.code).join("\n")
 
 const [GUIDE, HOW_TO] = ["docs/guides/workflows.md", "docs/how-to/sagas.md"]
 
 const order = await importCode(
   "first-order",
-  `${codeOf(GUIDE, "const warehouse")}\nexport { Order, OrderWorker, warehouse }`
+  `${codeOf(GUIDE, "const warehouse", "const OrderWorker")}\nexport { Order, OrderWorker, warehouse }`
 )
 const { sleepUntil } = await importCode(
   "sleep-until",
@@ -44,7 +43,7 @@ const runTask = (body: Effect.Effect<unknown, unknown>, duration: `${number} ${"
     Effect.provide(Layer.provideMerge(Task.toLayer(() => Effect.asVoid(body)), App))
   )
 
-it.effect("the first example releases only what it has reserved, so a stock of three sells three", () =>
+it.effect("the guide's order releases only what it has reserved, so a stock of three sells three", () =>
   Effect.gen(function*() {
     const held = new Set<string>()
     let stock = 3

@@ -1,4 +1,7 @@
-/** Starts the application, unless its code would break the stored data. `npm run dev` runs this file on every save. */
+/**
+ * Starts the application, unless its code would break the stored data.
+ * `npm run dev` runs this file on every save.
+ */
 import "./useDevStore.ts"
 import { Effect } from "effect"
 import { Deployment } from "effect-dgen"
@@ -10,18 +13,15 @@ const { findings } = await Effect.runPromise(
 )
 
 for (const { cause, count, examples, name, remedy } of findings) {
-  console.error(
-    `${name}: ${cause}\n  ${count} affected, such as ${
-      examples.join(", ")
-    }\n  ${remedy}\n`
-  )
+  console.error(`${name}: ${cause}`)
+  console.error(`  ${count} affected, such as ${examples.join(", ")}`)
+  console.error(`  ${remedy}\n`)
 }
 
 if (findings.length === 0) {
   await import("../src/main.ts")
 } else {
-  console.error(
-    "The application has not started. Change the code, or delete the data with: npm run reset"
-  )
+  console.error("The application has not started.")
+  console.error("Change the code, or delete the data with: npm run reset")
   process.exitCode = 1
 }

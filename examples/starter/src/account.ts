@@ -10,7 +10,10 @@ export class InsufficientFunds extends Schema.TaggedError<InsufficientFunds>()(
 
 const Amount = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000_000 }))
 
-/** A durable actor per account. It is created by its first message, and handles one message at a time. */
+/**
+ * A durable actor per account. It is created by its first message, and handles one
+ * message at a time.
+ */
 export class Account extends DgenServer.Service<Account>()("Account", {
   hosted: true,
   tuid: Schema.Tuple([Schema.String]),
@@ -28,8 +31,9 @@ export class Account extends DgenServer.Service<Account>()("Account", {
 }) {}
 
 /**
- * Handlers are pure. The new state, the reply and any job commit in one transaction. The new state replaces the stored
- * one, so each handler copies `...state`. Otherwise it would erase an optional field that you add later.
+ * Handlers are pure. The new state, the reply and any job commit in one transaction.
+ * The new state replaces the stored one, so each handler copies `...state`. Otherwise
+ * it would erase an optional field that you add later.
  */
 const behaviour = Account.behaviour({
   init: Effect.succeed({ balance: 0 }),
@@ -49,5 +53,8 @@ const behaviour = Account.behaviour({
   }
 })
 
-/** A call that crashes its handler five times is set aside as a dead letter, so that it does not block its account. */
+/**
+ * A call that crashes its handler five times is set aside as a dead letter, so that it
+ * does not block its account.
+ */
 export const AccountHost = Account.layerHost(behaviour)

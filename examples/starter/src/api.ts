@@ -12,8 +12,9 @@ export class Api extends HttpApi.make("bank").add(
       schema: Schema.String.check(Schema.isPattern(/^[\w-]{1,40}$/)),
       toTuid: (name) => [name]
     },
-    // Any client can use any account. Before you deploy, replace this with a middleware that authenticates the user,
-    // and derive the tuid and the scope of idempotency keys from that user.
+    // Any client can use any account. Before you deploy, replace this with a middleware
+    // that authenticates the user, and derive the tuid and the scope of idempotency
+    // keys from that user.
     authorization: "public",
     idempotencyKey: DgenProxy.idempotencyKeyFromHeader(Effect.succeed("anonymous"))
   }).prefix("/accounts")

@@ -8,5 +8,5 @@ export const Hosts = Layer.mergeAll(AccountHost)
 /** The workers, workflows, schedules and projections. They stop before the hosts. */
 export const Workers = Layer.mergeAll(ReceiptWorker)
 
-/** The whole application without the store, which deploys check. */
+/** The whole application without the store. `deploy check` imports this layer. */
 export default Layer.provideMerge(Workers, Hosts)

@@ -1,7 +1,10 @@
 import { Effect, Schema } from "effect"
 import { Jobs } from "effect-dgen"
 
-/** A background job. It is stored until a worker has run it. After 12 failed attempts, it is listed as dead. */
+/**
+ * A background job. It is stored until a worker has run it. After 12 failed attempts,
+ * it is listed as dead.
+ */
 export const Receipts = Jobs.make("receipts", {
   data: Schema.Struct({ account: Schema.String, amount: Schema.Int }),
   maxAttempts: 12

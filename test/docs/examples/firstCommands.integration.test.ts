@@ -27,7 +27,7 @@ const { version } = JSON.parse(read("package.json"))
 const blocksOf = (file: string) => {
   const blocks = markdownBlocks(file).filter(({ language }) => language === "sh")
   assert.isNotEmpty(blocks, file)
-  return blocks.map(({ code }) => code.trim().split("\n"))
+  return blocks.map(({ code }) => code.trim().replaceAll("\\\n", "").split("\n"))
 }
 
 const isScript = (command: string) => /^(\w+=\S+ )*npm (start|test|run)\b/.test(command)
