@@ -83,6 +83,7 @@ export * as BackendError from "./BackendError.ts"
  * To secure the dashboard:
  *
  * - Provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a header.
+ * - Admit only your own staff, and never customers. A user who may read sees the data of the whole tenant.
  * - Use TLS on any network that you do not control.
  * - Set `hosts` if `authorize` relies on the client's network address.
  * - Do not use cookies on a host name that untrusted servers share, because browsers send a cookie to every port of its

@@ -265,15 +265,17 @@ workflowSuite("unchanged code", (test) => {
   )
 
   test(
-    "an execution that is resumed after a defect passes the recorded steps of its scoped finalizers",
+    "an execution is not resumed after a defect if a scoped finalizer has undone one of its steps",
     Effect.gen(function*() {
       const log: Array<string> = []
       const pay = step(log, "pay", Effect.suspend(() => log.includes("undo car") ? Effect.void : THROWS))
       const Fragile = Flow.annotate(Workflow.CaptureDefects, false)
       const car = Effect.acquireRelease(step(log, "car"), () => Effect.orDie(step(log, "undo car")))
       yield* startProcess(Fragile.toLayer(() => inOrder(limited(car), limited(pay))))
-      yield* Effect.all([untilStatus("failed"), Flow.resume(yield* start()), untilStatus("succeeded")])
-      assert.deepStrictEqual(log, ["car", "pay", "undo car", "pay"])
+      const id = yield* start()
+      yield* Effect.andThen(untilStatus("failed"), Flow.resume(id))
+      assert.strictEqual((yield* Tenant.transact(Admin.workflows.get("Flow", id))).status, "failed")
+      assert.deepStrictEqual(log, ["car", "pay", "undo car"])
     })
   )
 })

@@ -17,6 +17,7 @@ const FLAG = /--max[-_]semi[-_]space[-_]size=(\d+)/g
  */
 export const isYoungGenerationSmall = (): boolean => {
   // The last flag wins, and 0 selects the default.
+  // @effect-diagnostics-next-line processEnv:off
   const flags = [process.env.NODE_OPTIONS ?? "", ...process.execArgv].join(" ")
   const mebibytes = Number([...flags.matchAll(FLAG)].at(-1)?.[1] ?? 0)
   if (mebibytes > 0) return mebibytes === 1

@@ -14,6 +14,8 @@
  * The mark of each attempt also commits before it is sent. Otherwise a replay that a semaphore delays, or that a deploy
  * has changed, could end without its compensation.
  */
+// Only the public `compensable` knows the type of a refusal.
+// @effect-diagnostics anyUnknownInErrorContext:off
 import * as Cause from "effect/Cause"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"

@@ -55,11 +55,14 @@ export const isRefusedAtOnce = (sends: ReadonlyArray<Call>): boolean =>
   sends.length === 1 && sends[0]!.answer === "declined" && sends[0]!.end === "failed"
 
 /** Returns the sends of a node that still count. A forced retry starts afresh, and so does any retry after a final refusal. */
-export const openSends = (history: Entries): ReadonlyArray<Call> =>
-  history.reduce<ReadonlyArray<Call>>((sends, entry) => {
-    if (entry.kind === "force" || (entry.kind === "retry" && isRefusedAtOnce(sends))) return []
-    return entry.kind === "send" ? [...sends, entry] : sends
-  }, [])
+export const openSends = (history: Entries): ReadonlyArray<Call> => {
+  let sends: Array<Call> = []
+  for (const entry of history) {
+    if (entry.kind === "force" || (entry.kind === "retry" && isRefusedAtOnce(sends))) sends = []
+    else if (entry.kind === "send") sends.push(entry)
+  }
+  return sends
+}
 
 /** Whether a request was sent, and the engine can know neither its result nor that it was refused. */
 export const isUnanswered = (history: Entries): boolean => {
