@@ -6,8 +6,8 @@ import { compare, compareCosts, costsOf, formatRatio, isOurs, ratesOf } from "./
 const WIDTH = 860
 const MARGIN = 24
 const PANEL_WIDTH = 386
-const LABEL_WIDTH = 116
-const BAR_WIDTH = 218
+const LABEL_WIDTH = 124
+const BAR_WIDTH = 210
 const ROW_HEIGHT = 22
 const HEADING_HEIGHT = 38
 
