@@ -459,6 +459,7 @@ export interface JobType<in out A> {
   /**
    * Removes all jobs that match `state`, `prefix` and `where`, or all jobs of the type if there is no filter, and returns their
    * number. It runs a series of bounded transactions, so jobs that are added meanwhile may or may not be included.
+   * It removes the pending jobs first, so that none of them starts in the place of a removed running job.
    */
   removeAll(options?: Bulk.BulkOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 

@@ -220,6 +220,20 @@ jobsSuite("bulk operations", ({ live }) => {
   )
 
   live(
+    "removeAll frees no slot while a job that it will remove is pending",
+    Effect.gen(function*() {
+      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1 })
+      // These are more jobs than one pass removes.
+      const jobs = Array.from({ length: 250 }, (_, id) => ({ id, data: data(id), concurrencyKey: "acme" }))
+      yield* transact(Keyed.addAll(jobs))
+      assert.strictEqual((yield* acceptNow(Keyed))?.id, 0)
+      const states: Array<string> = []
+      assert.strictEqual(yield* Keyed.removeAll({ where: ({ state }) => states.push(state) > 0 }), 250)
+      assert.isAbove(states.indexOf("running"), states.lastIndexOf("pending"))
+    })
+  )
+
+  live(
     "removeAll also removes jobs that become dead because it removed their parents",
     Effect.gen(function*() {
       const Steps = Jobs.make("steps", { data: Data })

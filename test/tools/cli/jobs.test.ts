@@ -70,6 +70,15 @@ it.live("the CLI says what a job waits for, where a search continues, and what a
       "Removed 0 jobs. The type still has 1 pending job and 0 running jobs.\n"
     )
 
+    const requeueAll = (flags = "") => cli(`jobs requeue-all deliveries --yes${flags}`)
+    assert.strictEqual(yield* requeueAll(), `Requeued 2 jobs. At least one pending job still waits for ${pause}.\n`)
+    assert.strictEqual(yield* requeueAll(" --prefix zeta"), `Requeued 0 jobs with the id prefix ["zeta"].\n`)
+    for (const [group, name] of [["jobs", " deliveries"], ["tenants", ""]]) {
+      yield* cli(`${group} pause${name}`)
+      assert.match(yield* requeueAll(" --prefix acme"), name ? /the pause of its type/ : /the tenant's pause/)
+      yield* cli(`${group} resume${name}`)
+    }
+
     yield* Tenant.transact(order.callTx("Place", undefined, { tuid: ["ada"] }))
     const removeAll = (tag: string) => cli(`jobs remove-all ["effect-dgen/durable","Order","${tag}"] --yes`)
     assert.match(yield* removeAll("Mail"), /^Removed 3 jobs. Order still has 1 unfinished durable action,/)

@@ -247,7 +247,10 @@ describe("the CLI on a store in use", () => {
           "Requeued the job \"a\". It still waits for the end of the pause of its type.\n"
         )
         assert.strictEqual((yield* runCommand("jobs", "requeue", "mail")).code, 2)
-        assert.strictEqual((yield* runCommand("jobs", "requeue-all", "mail")).out, "Requeued 2 jobs.\n")
+        assert.strictEqual(
+          (yield* runCommand("jobs", "requeue-all", "mail")).out,
+          "Requeued 2 jobs. At least one pending job still waits for the end of the pause of its type.\n"
+        )
         assert.strictEqual((yield* runCommand("jobs", "remove", "mail", "a")).code, 4)
         assert.strictEqual(
           (yield* runCommand("jobs", "remove", "mail", "a", "--yes")).out,

@@ -266,10 +266,11 @@ const runPass = Effect.fnUntraced(function*(
   return stopAt(page.cursor)
 })
 
+/** Scans the jobs in `input.state`, or else in each of `defaultStates` in turn. There, `undefined` means all states. */
 const applyToAll = Effect.fnUntraced(function*(
   model: JobTypeModel,
   input: Selection,
-  defaultState: State | undefined,
+  defaultStates: ReadonlyArray<State | undefined>,
   allowedStates: ReadonlyArray<State>,
   change: Pick<Operation, "apply" | "prefetch" | "readRelatives" | "followsUnselected">
 ) {
@@ -282,25 +283,31 @@ const applyToAll = Effect.fnUntraced(function*(
   if ("state" in input && !allowedStates.includes(input.state)) {
     return yield* invalidOption(model, "state", `must be one of ${allowedStates.join(", ")}, or be omitted`)
   }
-  const state = input.state ?? defaultState
   const prefix = "prefix" in input ? (yield* applyRules(model, { prefix: PREFIX }, input)).prefix : undefined
-  const endOfState = yield* transact(tenant, lastCursor(model, state))
-  if (endOfState === undefined) return 0
-  const upTo = prefix === undefined ? endOfState : yield* transact(tenant, lastCursorOfPrefix(model, prefix))
-  if (upTo === undefined) return 0
-  const operation = { ...change, where: input.where, state, prefix, endOfState, upTo, unchanged: new Set<string>() }
-  let progress: Progress = { count: 0, cursor: undefined, stack: [], unchanged: [] }
-  do {
-    progress = yield* transact(tenant, runPass(model, operation, progress))
-    for (const mapKey of progress.unchanged) operation.unchanged.add(mapKey)
-    input.onProgress?.(progress.count)
-  } while (progress.cursor !== undefined)
-  return progress.count
+  let count = 0
+  for (const state of input.state === undefined ? defaultStates : [input.state]) {
+    const endOfState = yield* transact(tenant, lastCursor(model, state))
+    if (endOfState === undefined) continue
+    const upTo = prefix === undefined ? endOfState : yield* transact(tenant, lastCursorOfPrefix(model, prefix))
+    if (upTo === undefined) continue
+    const operation = { ...change, where: input.where, state, prefix, endOfState, upTo, unchanged: new Set<string>() }
+    let progress: Progress = { count, cursor: undefined, stack: [], unchanged: [] }
+    do {
+      progress = yield* transact(tenant, runPass(model, operation, progress))
+      for (const mapKey of progress.unchanged) operation.unchanged.add(mapKey)
+      input.onProgress?.(progress.count)
+    } while (progress.cursor !== undefined)
+    count = progress.count
+  }
+  return count
 })
 
-/** Removes all matching jobs and returns their number. */
+/**
+ * Removes all matching jobs and returns their number. The pending jobs go first. Removing a running job frees its slot,
+ * in which a worker would otherwise start a job that is about to be removed.
+ */
 export const removeAll = (model: JobTypeModel, options: Selection = {}) =>
-  applyToAll(model, options, undefined, STATES, {
+  applyToAll(model, options, ["pending", undefined], STATES, {
     apply: removeJob,
     readRelatives: readDependents,
     followsUnselected: true
@@ -308,7 +315,7 @@ export const removeAll = (model: JobTypeModel, options: Selection = {}) =>
 
 /** Requeues all matching jobs and returns their number. The default `state` is `"dead"`. */
 export const requeueAll = (model: JobTypeModel, options: Selection = {}, requeueJob: ChangeJob = requeue) =>
-  applyToAll(model, options, "dead", ["dead", "finished"], {
+  applyToAll(model, options, ["dead"], ["dead", "finished"], {
     apply: requeueJob,
     prefetch: prefetchSchedules,
     readRelatives: readUnfinishedParents,

@@ -50,7 +50,7 @@ import {
 } from "./jobTypes.ts"
 import { describeLeft, removeAllJobs } from "./removeAll.ts"
 import { warnOfAll, warnOfOne } from "./requeueWarning.ts"
-import { type JobWait, readJobWait } from "./waits.ts"
+import { describeHeldJobs, type JobWait, readJobWait } from "./waits.ts"
 
 /**
  * A job, as returned by `Admin.jobs.list`.
@@ -355,7 +355,8 @@ export const jobOperations = {
         runTransaction((tx) => requireJobType(tx, type)),
         Bulk.requeueAll(makeAdminModel(type), toBulkOptions(options), outboxRequeueFor(type))
       ),
-    report: (count, { prefix }) => `Requeued ${plural(count, "job")}${describePrefix(prefix)}.`
+    report: (count, { prefix }) => `Requeued ${plural(count, "job")}${describePrefix(prefix)}.`,
+    remark: ({ prefix, type }) => withAttempt((tx) => describeHeldJobs(genericJobScope(tx, type), prefix))
   }),
   remove: Operation.mutation("jobs.remove", {
     arguments: JOB,
