@@ -1,5 +1,5 @@
 /** Runs the documented commands for backups, restores and maintenance, under traffic where the pages allow it. */
-import { assert, it } from "@effect/vitest"
+import { assert, expect, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schema, Stream } from "effect"
 import {
   Admin,
@@ -23,6 +23,7 @@ import { skipUnless } from "../support/skipUnless.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
 import { markdownBlocks, read, root } from "./documents.ts"
+import { importCode } from "./importCode.ts"
 
 const TIMEOUT_MILLIS = 180_000
 
@@ -64,6 +65,9 @@ const makeShell = (variables: NodeJS.ProcessEnv = {}) => {
     sqlite: (name: string) => SqliteBackend.layer({ filename: path.join(cwd, name) })
   }
 }
+
+/** A backup prints its name last. */
+const lastLine = ({ stdout }: { readonly stdout: string }) => stdout.trim().split("\n").at(-1)!
 
 const createDatabase = (name: string) =>
   Effect.as(run(`CREATE DATABASE ${uniqueName(name)}`), urlOfDatabase(uniqueName(name)))
@@ -149,9 +153,15 @@ it.live(
   () =>
     Effect.gen(function*() {
       const { cwd, shell, sqlite } = makeShell({ DATABASE_URL: "sqlite:app.db" })
-      const { last } = yield* underTraffic(sqlite("app.db"), shell(sqliteBackup!))
-      yield* shell(sqliteRestore!)
-      assert.strictEqual((yield* shell("find app.backup.db app.db -perm 600")).stdout, "app.backup.db\napp.db\n")
+      const backUp = yield* Effect.cached(Effect.map(shell(sqliteBackup!), lastLine))
+      const { last } = yield* underTraffic(sqlite("app.db"), backUp)
+      const backup = yield* backUp
+      // The store loses its data and restarts empty, and the next backup succeeds.
+      yield* shell("mkdir lost; mv app.db lost; rm -f app.db-*")
+      assert.strictEqual((yield* underTraffic(sqlite("app.db"), shell(sqliteBackup!))).found, 0)
+      yield* shell("rm -f app.db-*; mv lost/app.db .")
+      yield* shell(`BACKUP=${backup}\n${sqliteRestore}`)
+      assert.strictEqual((yield* shell(`find ${backup} app.db -perm 600`)).stdout, `${backup}\napp.db\n`)
       const found = yield* startPaused(sqlite("app.db"), `sqlite:${path.join(cwd, "app.db")}`)
       const [replaced] = fs.globSync("app.old.*/app.db", { cwd })
       assert.strictEqual((yield* underTraffic(sqlite(replaced!), Effect.void)).found, last)
@@ -163,6 +173,7 @@ it.live(
 )
 
 const MISSING_URL = ["unset DATABASE_URL", "DATABASE_URL="]
+const MISSING_BACKUP = ["unset BACKUP", "BACKUP="]
 
 /** A limit on the size of files makes writes fail as a full disk does, and needs no privilege. */
 const FULL_DISK = "ulimit -f 8"
@@ -176,24 +187,24 @@ it.live(
     Effect.gen(function*() {
       const { files, refuses, shell, sqlite } = makeShell({ DATABASE_URL: "sqlite:app.db" })
       yield* underTraffic(sqlite("app.db"), Effect.void)
-      yield* shell(sqliteBackup!)
+      const backup = lastLine(yield* shell(sqliteBackup!))
       yield* underTraffic(sqlite("app.db"), Effect.void)
-      // The second backup replaces the first.
-      yield* shell(sqliteBackup!)
       yield* underTraffic(sqlite("other.db"), Effect.void, "other")
-      yield* shell(
-        `mkdir elsewhere; touch empty.db; cp app.backup.db empty.backup.db; cp app.backup.db other.backup.db
-        for name in none blank cut foreign; do cp app.db $name.db; done
-        touch blank.backup.db; head -c 100000 app.backup.db > cut.backup.db; cp other.db foreign.backup.db`
-      )
+      yield* shell(`mkdir elsewhere; touch empty.db; head -c 100000 ${backup} > cut.db`)
       // A reader that cannot write leaves SQLite's empty auxiliary files behind.
       const data = Effect.map(files, (list) => list.replaceAll(/^.*-(shm|wal)\n/gm, ""))
       const before = yield* data
       const faults = [...MISSING_URL, "cd elsewhere", FULL_DISK]
       const at = (name: string) => `DATABASE_URL=sqlite:${name}.db`
       for (const fault of [...faults, ...["empty", "other"].map(at)]) yield* refuses(sqliteBackup!, fault)
-      for (const fault of [...faults, ...["none", "blank", "cut", "foreign"].map(at)]) {
-        yield* refuses(sqliteRestore!, fault)
+      const wrongBackups = ["none", "empty", "cut", "other"].map((name) => `BACKUP=${name}.db`)
+      for (const fault of [...faults, ...MISSING_BACKUP, ...wrongBackups]) {
+        yield* refuses(sqliteRestore!, `BACKUP=${backup}; ${fault}`)
+      }
+      for (const fault of MISSING_URL) yield* refuses(move!, fault)
+      const addresses = `COPY_URL=sqlite:$PWD/${backup} SAVED_URL=sqlite:saved.db`
+      for (const fault of [...MISSING_URL, "COPY_URL=", "SAVED_URL=", "SAVED_URL=sqlite:/dev/full", "cd elsewhere"]) {
+        yield* refuses(restoreTenant!, `${addresses}; ${fault}`)
       }
       assert.strictEqual(yield* data, before)
     }),
@@ -210,7 +221,8 @@ it.live(
       const defaults = { PGHOST: hostname, PGPORT: port, PGUSER: username, PGDATABASE: uniqueName("kept") }
       const { files, refuses, shell } = makeShell({ ...defaults, DATABASE_URL: url, NEW_URL: empty })
       const backend = PostgresBackend.layer({ url })
-      yield* underTraffic(backend, shell(dump!))
+      yield* underTraffic(backend, Effect.void)
+      const backup = lastLine(yield* shell(dump!))
       const { last } = yield* underTraffic(backend, Effect.void)
       const before = yield* files
       const faults = [...MISSING_URL, `DATABASE_URL=${STOPPED_SERVER}`]
@@ -218,12 +230,14 @@ it.live(
       assert.strictEqual(yield* files, before)
 
       yield* shell(
-        `mkdir elsewhere cut foreign; head -c $(($(wc -c < app.dump) - 100)) app.dump > cut/app.dump; pg_dump -Fc -f foreign/app.dump ${empty}`
+        `mkdir elsewhere; head -c $(($(wc -c < ${backup}) - 100)) ${backup} > cut; pg_dump -Fc -f foreign ${empty}`
       )
-      for (const fault of [...faults, FULL_DISK, "cd elsewhere", "cd cut", "cd foreign"]) {
-        yield* refuses(restore!, fault)
+      for (const fault of [...faults, ...MISSING_BACKUP, FULL_DISK, "cd elsewhere", "BACKUP=cut", "BACKUP=foreign"]) {
+        yield* refuses(restore!, `BACKUP=${backup}; ${fault}`)
       }
-      for (const source of ["", STOPPED_SERVER, empty, url]) yield* refuses(restoreTenant!, `COPY_URL=${source}`)
+      for (const [index, source] of ["", STOPPED_SERVER, empty, url].entries()) {
+        yield* refuses(restoreTenant!, `COPY_URL=${source} SAVED_URL=sqlite:saved${index}.db`)
+      }
       for (const fault of faults) yield* refuses(installRoutines!, fault)
       for (const fault of [...faults, "NEW_URL=", `NEW_URL=${STOPPED_SERVER}`, `NEW_URL=${url}`]) {
         yield* refuses(subscribe!, fault)
@@ -243,22 +257,48 @@ it.live(
       const owner = uniqueName("owner")
       const url = Object.assign(new URL(yield* createDatabase("live")), { username: owner }).href
       yield* run(`CREATE ROLE ${owner} LOGIN; ALTER DATABASE ${uniqueName("live")} OWNER TO ${owner}`)
-      const { shell } = makeShell({ DATABASE_URL: url, COPY_URL: yield* createDatabase("copy") })
+      const COPY_URL = yield* createDatabase("copy")
+      const { shell, sqlite } = makeShell({ DATABASE_URL: url, COPY_URL, SAVED_URL: "sqlite:saved.db" })
       const backend = PostgresBackend.layer({ url })
-      const { last } = yield* underTraffic(backend, shell(dump!))
-      yield* shell(restore!)
+      const backUp = yield* Effect.cached(Effect.map(shell(dump!), lastLine))
+      const { last } = yield* underTraffic(backend, backUp)
+      const chooseBackup = `BACKUP=${yield* backUp}`
+      // A later dump must not replace the chosen one.
+      yield* shell(dump!)
+      yield* shell(`${chooseBackup}\n${restore}`)
       const found = yield* startPaused(backend, url)
       const replaced = yield* createDatabase("replaced")
       yield* shell(`pg_restore --no-owner --dbname ${replaced} app.dump.old.*`)
       assert.strictEqual((yield* underTraffic(PostgresBackend.layer({ url: replaced }), Effect.void)).found, last)
-      yield* underTraffic(backend, shell(restoreCopy!))
+      const newer = yield* underTraffic(backend, shell(`${chooseBackup}\n${restoreCopy}`))
       assert.isAbove(found, 0)
       assert.isBelow(found, last)
       yield* underTraffic(backend, shell(restoreTenant!), "other")
       assert.strictEqual((yield* underTraffic(backend, Effect.void)).found, found)
+      assert.strictEqual((yield* underTraffic(sqlite("saved.db"), Effect.void)).found, newer.last)
+
+      const heir = uniqueName("heir")
+      const heirUrl = Object.assign(new URL(yield* createDatabase("inherited")), { username: heir }).href
+      yield* run(`CREATE ROLE ${heir} LOGIN; ALTER DATABASE ${uniqueName("inherited")} OWNER TO ${heir}`)
+      yield* shell(`${chooseBackup} DATABASE_URL=${heirUrl}\n${restore}`)
+      assert.strictEqual((yield* underTraffic(PostgresBackend.layer({ url: heirUrl }), Effect.void)).found, found)
     }),
   TIMEOUT_MILLIS
 )
+
+it("the check before a kill fails unless the copy has a state that can be decoded", async () => {
+  const filename = path.join(temporaryFolder(), "copy.db")
+  const program = blocksOf("how-to/partial-restore", "ts")[0]!.split("const rehearsal")[0]!
+    .replace(`"copy.db"`, () => JSON.stringify(filename))
+  const exported = `${program}\nexport { Cart, CartHost, readOldCart, store }`
+  const current = await importCode("restore-state", exported)
+  const numeric = await importCode("restore-numbers", exported.replace("Array(Schema.String)", "Array(Schema.Int)"))
+  const add = Effect.flatMap(current.Cart.client({ tuid: ["ada"] }), (cart: any) => cart.call("Add", { item: "ink" }))
+  await Effect.runPromise(Effect.provide(add, Layer.provideMerge(current.CartHost, current.store(filename))) as never)
+  assert.deepStrictEqual(await Effect.runPromise(current.readOldCart("ada")), { items: ["ink"] })
+  await expect(Effect.runPromise(current.readOldCart("bob"))).rejects.toMatch("no cart of bob")
+  await expect(Effect.runPromise(numeric.readOldCart("ada"))).rejects.toThrow()
+})
 
 it.live(
   "a tenant that has moved to PostgreSQL runs with the documented privileges, and during the documented maintenance",
@@ -360,7 +400,7 @@ it.live(
       yield* Effect.promise(() => old.command("advanceversion 1000000000000"))
       const backup = yield* Effect.cached(old.shell(fdbBackup!))
       const { last } = yield* underTraffic(old.backend, backup)
-      const BACKUP_URL = (yield* backup).stdout.trim().split("\n").at(-1)
+      const BACKUP_URL = lastLine(yield* backup)
       const { backend, command, shell, store } = yield* clusterWithAgent({ BACKUP_URL })
       yield* shell(fdbRestore!)
       assert.match(yield* Effect.promise(() => command("getversion")), /^\d{13,}$/m)

@@ -66,7 +66,7 @@ const makeApp = (act: (name: string) => Effect.Effect<void>) =>
       Order.layerLocked({ Sync: () => Effect.as(act("sync"), DgenServer.noReply(null)) })
     ]),
     Mails.layerWorker(({ data }) => act(data), { shutdownGrace: 0 }),
-    Mails.layerCron("digest", { cron: "0 * * * *", data: "digest" }),
+    Mails.layerCron("digest", { cron: "0 * * * *", data: "digest", missed: "all" }),
     Parcel.toLayer(() =>
       Effect.andThen(
         DurableClock.sleep({ name: "pack", duration: "10 minutes" }),
@@ -130,6 +130,19 @@ itVirtual("after the script, the resumed tenant sends no mail and refunds no car
     yield* Effect.all([leavePendingWork, removePendingWork, assertConsistent])
     assert.deepStrictEqual(yield* effectsAfterResume, [])
   }).pipe(Effect.provide(Store)), "600 minutes")
+
+for (const [runsAgain, expected] of [[false, ["digest"]], [true, []]] as const) {
+  itVirtual(
+    `occurrences missed after the script ${runsAgain ? "are removed by a second run" : "run"}`,
+    () =>
+      Effect.gen(function*() {
+        yield* Effect.all([leavePendingWork, removePendingWork, Effect.sleep("2 hours")])
+        if (runsAgain) yield* removePendingWork
+        assert.deepStrictEqual(yield* effectsAfterResume, [...expected])
+      }).pipe(Effect.provide(Store)),
+    "600 minutes"
+  )
+}
 
 it("the whole script refuses a tenant that is not paused, and empties one that is", async () => {
   const filename = path.join(folder, "staging.db")
