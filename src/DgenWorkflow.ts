@@ -213,7 +213,9 @@ const makePromiseOperations = (tenant: TenantRuntime): PromiseOperations => {
   const commit = <A, R>(effect: Effect.Effect<A, never, R>) =>
     Effect.andThen(requireOwnTenant(tenant), transact(effect as Effect.Effect<A, never, Transaction>))
   return {
+    // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     start: (workflow, payload, options) => commit(startTx(workflow, payload, options)),
+    // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     complete: (deferred, token, exit) => commit(completeTx(deferred, { token: token as DurableDeferred.Token, exit })),
     exists: (workflow, id) =>
       commit(withAttempt((tx) => Effect.map(readState(tx, { workflow, id }), (state) => state !== undefined)))
@@ -621,6 +623,9 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * A parent keeps its copy of the result. If there is no such execution, it succeeds with `false`, and deletes the
  * signals that were sent to that key, such as one that arrived after an earlier removal.
  *
+ * If a server started the execution with `onEnd`, that server has already acted on its end. Start the work again through
+ * that server.
+ *
  * Whether a provider acts again depends on what starts the next execution:
  *
  * - A request, or a job that was requeued: it has new keys of {@link idempotencyKey}, so the provider acts again.
@@ -636,27 +641,27 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
  * import { Workflow } from "effect/workflow"
  *
- * const Pay = Workflow.make("Pay", {
- *   payload: { orderId: Schema.String, card: Schema.String },
+ * const Preview = Workflow.make("Preview", {
+ *   payload: { page: Schema.String, text: Schema.String },
  *   success: Schema.String,
- *   error: Schema.Literal("declined"),
- *   idempotencyKey: ({ orderId }) => orderId
+ *   idempotencyKey: ({ page }) => page
  * })
  *
  * const program = Effect.gen(function*() {
- *   yield* Effect.ignore(Pay.execute({ orderId: "a", card: "expired" }))
- *   yield* Tenant.transact(DgenWorkflow.removeTx(Pay, "a"))
- *   return yield* Pay.execute({ orderId: "a", card: "valid" })
+ *   yield* Preview.execute({ page: "home", text: "old" })
+ *   // Without the removal, the next line would return the old result.
+ *   yield* Tenant.transact(DgenWorkflow.removeTx(Preview, "home"))
+ *   return yield* Preview.execute({ page: "home", text: "new" })
  * })
  *
- * const App = Pay.toLayer(({ card }) => card === "valid" ? Effect.succeed("paid") : Effect.fail("declined" as const)).pipe(
+ * const App = Preview.toLayer(({ text }) => Effect.succeed(text.toUpperCase())).pipe(
  *   Layer.provideMerge(DgenWorkflow.layer()),
  *   Layer.provideMerge(Tenant.layer(["docs"])),
  *   Layer.provide(MemoryBackend.layer)
  * )
  *
  * await Effect.runPromise(Effect.provide(program, App))
- * // => "paid"
+ * // => "NEW"
  * ```
  *
  * @stability unstable
@@ -745,8 +750,9 @@ export const activityTx = <
  * const debit = (account: string, cents: number) =>
  *   DgenWorkflow.activitySql({
  *     name: "debit",
- *     error: Schema.Literal("insufficient funds"),
+ *     error: Schema.Literals(["invalid amount", "insufficient funds"]),
  *     execute: Effect.gen(function*() {
+ *       if (!Number.isInteger(cents) || cents <= 0) return yield* Effect.fail("invalid amount" as const)
  *       const sql = yield* SqlClient.SqlClient
  *       const rows = yield* sql`UPDATE accounts SET cents = cents - ${cents}
  *         WHERE id = ${account} AND cents >= ${cents} RETURNING id`

@@ -4,7 +4,7 @@
  */
 import { Config, Effect, Layer, Option, Schedule, Schema } from "effect"
 import { DgenWorkflow } from "effect-dgen"
-import { FetchHttpClient, HttpBody, HttpClient, HttpClientResponse } from "effect/http"
+import { FetchHttpClient, HttpBody, HttpClient, type HttpClientError, HttpClientResponse } from "effect/http"
 import { DurableDeferred } from "effect/workflow"
 import { Checkout, NotPaid } from "./show.ts"
 
@@ -12,10 +12,19 @@ import { Checkout, NotPaid } from "./show.ts"
 export const Paid = DurableDeferred.make("paid", { success: Schema.Boolean })
 
 /** The statuses with which the provider says that it has done nothing. After any other error, it may have charged. */
-const REFUSALS = [400, 402]
+const REFUSALS = new Set([400, 402])
 
 /** The provider's record of a charge that it has accepted. */
 const Charge = Schema.Struct({ id: Schema.String })
+
+/** The provider's answer to cancelling a charge that it has declined, or has already cancelled. */
+const NothingToCancel = Schema.Struct({ error: Schema.Literal("nothing to cancel") })
+
+/** Succeeds only for that answer. After any other error, the card may still be charged. */
+const acceptNothingToCancel = (error: HttpClientError.HttpClientError) =>
+  error.response?.status === 400
+    ? Effect.mapError(HttpClientResponse.schemaBodyJson(NothingToCancel)(error.response), () => error)
+    : Effect.fail(error)
 
 const charge = Effect.fnUntraced(function*(url: string, order: string, card: string) {
   const http = HttpClient.filterStatusOk(yield* HttpClient.HttpClient)
@@ -28,7 +37,7 @@ const charge = Effect.fnUntraced(function*(url: string, order: string, card: str
       http.post(`${url}/charges`, { body, headers: { "idempotency-key": key } }).pipe(
         Effect.flatMap(HttpClientResponse.schemaBodyJson(Charge)),
         Effect.mapError((error) =>
-          error._tag === "HttpClientError" && REFUSALS.includes(error.response?.status ?? 0)
+          error._tag === "HttpClientError" && REFUSALS.has(error.response?.status ?? 0)
             ? new NotPaid({ reason: error.message })
             : error
         )
@@ -38,7 +47,10 @@ const charge = Effect.fnUntraced(function*(url: string, order: string, card: str
         Effect.flatMap(HttpClientResponse.schemaBodyJson(Schema.Array(Charge))),
         Effect.map(Option.fromIterable)
       ),
-    compensate: ({ id }, key) => http.post(`${url}/charges/${id}/cancel`, { headers: { "idempotency-key": key } }),
+    compensate: ({ id }, key) =>
+      http.post(`${url}/charges/${id}/cancel`, { headers: { "idempotency-key": key } }).pipe(
+        Effect.catch(acceptNothingToCancel)
+      ),
     timeout: "10 seconds",
     // The seats are blocked meanwhile, so the retries end within a few minutes.
     retry: Schedule.upTo(Schedule.exponential("100 millis"), { times: 10 })

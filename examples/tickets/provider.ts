@@ -29,7 +29,9 @@ export const makeProvider = (secret: string, webhookUrl: () => string) => {
     })
     .get("/charges", (c) => c.json(charges.filter(({ key }) => key === c.req.query("key"))))
     .post("/charges/:id/cancel", (c) => {
-      charges[Number(c.req.param("id"))]!.paid = false
+      const charge = charges[Number(c.req.param("id"))]!
+      if (!charge.paid) return c.json({ error: "nothing to cancel" }, 400)
+      charge.paid = false
       return c.body(null, 204)
     })
     .get("/charged", (c) => c.json(charges.flatMap(({ order, paid }) => paid ? [order] : [])))

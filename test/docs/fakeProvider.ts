@@ -13,7 +13,7 @@ import { Clock, Duration, Effect } from "effect"
  * - `is late`: it takes effect after 45 seconds, even if its sender has given up.
  * - A number is a status without any effect. A redirect points to `INTERNAL_URL`.
  */
-export type Behaviour = "accepts" | "hangs" | "is late" | 301 | 307 | 400 | 503
+export type Behaviour = "accepts" | "hangs" | "is late" | 301 | 307 | 400 | 429 | 503
 
 export const PROVIDER_URL = "https://provider.example"
 const INTERNAL_URL = "http://10.0.0.1/admin"
@@ -33,6 +33,7 @@ export const makeProvider = Effect.fnUntraced(function*(...script: ReadonlyArray
   const clock = yield* Clock.Clock
   const charges: Array<Charge> = []
   const requests: Array<{ readonly url: string; readonly atMillis: number }> = []
+  let cancelError: string | undefined
 
   const apply = (key: string, body: string) => {
     const atMillis = clock.currentTimeMillisUnsafe()
@@ -61,6 +62,7 @@ export const makeProvider = Effect.fnUntraced(function*(...script: ReadonlyArray
     if (searchParams.has("key")) return Response.json(charges.filter(({ key }) => key === searchParams.get("key")))
     const [, id] = /^\/charges\/(\d+)\/cancel$/.exec(pathname) ?? []
     if (id === undefined) return answerCharge(request)
+    if (cancelError !== undefined) return Response.json({ error: cancelError }, { status: 400 })
     charges[Number(id)]!.isRefunded = true
     return new Response(null, { status: 204 })
   }
@@ -76,6 +78,8 @@ export const makeProvider = Effect.fnUntraced(function*(...script: ReadonlyArray
     requests,
     /** The number of charges that are not refunded. */
     charged: () => charges.filter(({ isRefunded }) => !isRefunded).length,
+    /** Answers every later cancellation with the status 400 and this error. */
+    refuseCancellations: (error: string) => void (cancelError = error),
     redirectsFollowed: () => requests.filter(({ url }) => url === INTERNAL_URL).length,
     /** For recipes that hide their requests behind a service. Returns the charge's id, or `undefined` after a 400. */
     charge: Effect.fnUntraced(function*(key: string, body?: string) {

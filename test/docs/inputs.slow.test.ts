@@ -27,6 +27,38 @@ scenario(
   }
 )
 
+const credit = await load(
+  "Chat, ChatHost, Worker",
+  listing("docs/guides/continuations.md", "const Llm", "const program")
+)
+
+scenario("the continuation's chat spends no more than its credit", function*() {
+  yield* Layer.build(credit.ChatHost)
+  const chat = yield* clientOf(credit.Chat, ["ada"])
+  const ask = send(chat.call("Ask", { prompt: "x".repeat(50) }))
+  yield* Effect.replicateEffect(ask, 10)
+  assert.strictEqual((yield* Effect.flip(ask))._tag, "NoCredit")
+  yield* runFor(credit.Worker, "1 minute")
+  assert.deepStrictEqual(yield* send(chat.state), { credit: 0, reserved: 0 })
+})
+
+const rooms = await load(
+  "Room, RoomHost",
+  `import { Effect, Schema } from "effect"`,
+  `import { DgenServer } from "effect-dgen"`,
+  listing("docs/guides/rpc-and-http.md", "class Room ", "const userId")
+)
+
+scenario("one user cannot fill the room of the HTTP guide", function*() {
+  yield* Layer.build(rooms.RoomHost)
+  const room = yield* clientOf(rooms.Room, ["lobby"])
+  const say = (length: number) => send(room.cast("Say", { author: "eve", text: "x".repeat(length) }))
+  assert.strictEqual((yield* Effect.flip(say(1_001)))._tag, "InvalidPayload")
+  yield* Effect.replicateEffect(say(1_000), 101)
+  yield* Effect.sleep("1 minute")
+  assert.lengthOf((yield* send(room.state)) as Array<unknown>, 100)
+})
+
 const serverless = await load(
   "Order, order, Receipts",
   listing("docs/how-to/serverless.md", "const Receipts", "const Store")

@@ -67,6 +67,11 @@ test("an import of 2,000 pages with a 429 at every fiftieth takes 40 minutes, an
   assert.deepStrictEqual(provider.saved, Array.range(0, 1_999))
 })
 
+test("an import waits for only an hour if Retry-After is a time since 1970", function*() {
+  const { minutesToEnd } = yield* startImport(recipe, 60, 1_900_000_000)
+  assert.closeTo(yield* minutesToEnd, 60, 1)
+})
+
 test("the default retry makes 40 refusals cost hours, and an import that advances is no problem meanwhile", function*() {
   const { minutesToEnd } = yield* startImport(withDefaultRetry, 2_000, 60)
   const problems = Effect.delay(Admin.tenants.problems(), "90 minutes")

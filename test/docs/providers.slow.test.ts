@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Duration, Effect, Layer } from "effect"
 import { Admin, Tenant } from "effect-dgen"
+import { inspect } from "node:util"
 import { type Behaviour, makeProvider, type Provider, PROVIDER_URL } from "./fakeProvider.ts"
 import { downtime, listing, load, runFor, scenario } from "./scenario.ts"
 
@@ -24,7 +25,9 @@ for (
     [[400], "dead", 0],
     [[301], "dead", 0],
     [[307], "dead", 0],
-    [["hangs"], "dead", 1],
+    [[503, "accepts"], "finished", 1],
+    [[429, 429, 429, 429, "accepts"], "finished", 1],
+    [["hangs", "accepts"], "finished", 1],
     [["is late", "accepts"], "finished", 1]
   ] as const
 ) {
@@ -39,7 +42,7 @@ for (
 }
 
 const pings = await load(
-  "ping: (fake, url) => (fetch = fake, handler({ data: url }, { signal: new AbortController().signal }))",
+  "Pings, ping: (fake, url) => (fetch = fake, handler({ data: url }, { signal: new AbortController().signal }))",
   IMPORTS,
   "let fetch, handler",
   "const dgen = { jobs: () => ({ work: (work) => (handler = work, { stop() {} }) }) }",
@@ -51,6 +54,33 @@ scenario("the async job fails after a refusal or a redirect, which it does not f
     const provider = yield* makeProvider(status)
     const { cause } = yield* Effect.flip(Effect.tryPromise(() => pings.ping(provider.fetch, PROVIDER_URL)))
     assert.include(String(cause), `${status}`)
+  }
+})
+
+scenario("the async job waits for only an hour if Retry-After is a time since 1970", function*() {
+  const fetch = async () => new Response(null, { status: 429, headers: { "retry-after": "1900000000" } })
+  const { cause } = yield* Effect.flip(Effect.tryPromise(() => pings.ping(fetch, PROVIDER_URL)))
+  assert.deepNestedInclude(cause, { delay: { seconds: 3_600 } })
+})
+
+scenario("the webhook job and the async job release the response's body, and succeed even if that fails", function*() {
+  let cancelled = 0
+  const cancel = () => Promise.reject(new Error(`reset ${++cancelled}`))
+  const fetch = async () => new Response(new ReadableStream({ cancel }))
+  yield* Effect.promise(() => pings.ping(fetch, PROVIDER_URL))
+  webhooks.use({ fetch })
+  yield* Tenant.transact(webhooks.Webhooks.add(1, { url: PROVIDER_URL, body: "paid" }))
+  yield* runFor(webhooks.WebhookWorker, "1 minute")
+  assert.strictEqual(cancelled, 2)
+})
+
+scenario("the webhook job and the async job refuse a URL with a password, and do not repeat it", function*() {
+  for (const url of ["https://ada:s3cret@example.org", "https://s3cret@example.org", "https://ada:s3cret@"]) {
+    for (const add of [webhooks.Webhooks.add(1, { url, body: "" }), pings.Pings.add(1, url)]) {
+      const error = inspect(yield* Effect.exit(Tenant.transact(add)), { depth: null })
+      assert.include(error, "without a user name or password")
+      assert.notInclude(error, "s3cret")
+    }
   }
 })
 

@@ -94,7 +94,17 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   },
   "docs/guides/operating-workflows.md": {
     cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))",
-    startAgain: "await Effect.runPromise(Effect.provide(startAgain, Engine))"
+    startAgain: `let $runs = 0
+    await Effect.runPromise(Effect.provide(Effect.gen(function*() {
+      const id = yield* Order.executionId({ orderId: "a" })
+      const status = Effect.map(Tenant.transact(Admin.workflows.get("Order", id)), ({ status }) => status)
+      $equal(yield* Effect.andThen(startAgain, status), "succeeded")
+    }), Engine))
+    await $run(Effect.gen(function*() {
+      yield* Effect.flip(Order.execute({ orderId: "a" }))
+      yield* startAgain
+      $equal(yield* Order.execute({ orderId: "a" }), "shipped")
+    }), Layer.provideMerge(Order.toLayer(() => $runs++ === 0 ? Effect.fail("rejected") : Effect.succeed("shipped")), DgenWorkflow.layer()))`
   },
   "docs/guides/servers.md": {
     report: "await $run(report, Store)"
@@ -143,10 +153,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
         const say = DgenProxy.withIdempotencyKey(rooms.Say({ params: { tuid: "a" }, payload: { text: "hi" } }), "1")
         yield* Effect.all([say, say, $idle])
         $equal(yield* rooms.mine({ params: { tuid: "a" } }), ["hi"])
-      }), Layer.provide(Served, Room.layerHost(Room.behaviour({
-        init: Effect.succeed([]),
-        handlers: { Say: (line, lines) => DgenServer.noReply([...lines, line]) }
-      }))))`,
+      }), Layer.provide(Served, RoomHost))`,
     RpcLive: `const request = (bytes: number) => {
         const payload = { tuid: 1, payload: { sku: "x".repeat(bytes) } }
         return JSON.stringify({ _tag: "Request", id: "1", tag: "Cart.Add", payload, headers: [] }) + "\\n"

@@ -78,6 +78,17 @@ scenario("a checkout cancels a charge whose report does not come in time", funct
   assert.deepStrictEqual(yield* end, RELEASED)
 })
 
+for (
+  const [error, order, seats] of [["nothing to cancel", "failed", []], ["try later", "paying", ["paying"]]] as const
+) {
+  scenario(`a declined order is ${order} if the provider answers its cancellation with "${error}"`, function*() {
+    const { end, provider, report } = yield* buy("accepts")
+    provider.refuseCancellations(error)
+    yield* Effect.delay(report(false), "2 seconds")
+    assert.deepInclude(yield* end, { order, seats })
+  })
+}
+
 for (const answer of ["accepts", "hangs", "is late"] as const) {
   scenario(`an interrupted checkout leaves no charge and releases the seat after the answer "${answer}"`, function*() {
     const { end, executionId, provider } = yield* buy(answer)

@@ -115,3 +115,35 @@ it("with the ORM guide's locks, 16 connections that call four servers need no re
   const callsOfEach = 16 * 4 * 2 / 4 + 2
   assert.deepStrictEqual(JSON.parse(await runProgram(locks.code + LOCK_USAGE)), Array(4).fill(callsOfEach))
 })
+
+const DEBIT_USAGE = `
+  import { PgClient } from "@effect/sql-pg"
+  import { Effect, Layer, Redacted, Schema } from "effect"
+  import { DgenWorkflow, PostgresBackend, Tenant } from "effect-dgen"
+  import { Workflow } from "effect/workflow"
+
+  const Debit = Workflow.make("Debit", {
+    payload: { cents: Schema.Int },
+    success: Schema.Int,
+    error: Schema.String,
+    idempotencyKey: ({ cents }) => String(cents)
+  })
+  const url = process.env.DATABASE_URL
+  const App = Debit.toLayer(({ cents }) => debit("ada", cents)).pipe(
+    Layer.provideMerge(DgenWorkflow.layer()),
+    Layer.provide(Layer.provide(Tenant.layer(["debits"]), PostgresBackend.layer({ url }))),
+    Layer.provideMerge(PgClient.layer({ url: Redacted.make(url) }))
+  )
+  await Effect.runPromise(Effect.provide(Effect.gen(function*() {
+    const sql = yield* SqlClient.SqlClient
+    yield* sql.unsafe("CREATE TABLE accounts AS SELECT 'ada' AS id, 100 AS cents")
+    const outcomeOf = (cents) => Effect.catch(Debit.execute({ cents }), Effect.succeed)
+    console.log(JSON.stringify(yield* Effect.forEach([-1_000_000, 0, 101, 30], outcomeOf)))
+    yield* sql.unsafe("DROP TABLE accounts")
+  }), App))`
+
+it("the ORM guide's debit refuses an amount that is not positive, or that the account does not have", async () => {
+  const debit = blocks.find(({ code }) => code.includes("const debit"))!
+  const outcomes = JSON.parse(await runProgram(debit.code + DEBIT_USAGE))
+  assert.deepStrictEqual(outcomes, ["invalid amount", "invalid amount", "insufficient funds", 70])
+})

@@ -94,7 +94,7 @@ it.live("an operator who follows the refusal of a retry has a refunded order cha
     yield* Effect.flip(Flow.execute({ n: 0 }))
     const ids = [yield* Flow.executionId({ n: 0 })]
     const retry = cli("workflows", "retry", "Flow", ids[0]!, "--from", "Flow", "--yes")
-    assert.match((yield* Effect.flip(retry)).message, /`workflows get`.*`workflows remove`.*from outside/)
+    assert.match((yield* Effect.flip(retry)).message, /`workflows get`.*`workflows remove`.*onEnd.*from outside/)
     for (const id of ids) {
       ids.push(.../child +Flow (\w+)/.exec(yield* cli("workflows", "get", "Flow", id))?.slice(1) ?? [])
     }

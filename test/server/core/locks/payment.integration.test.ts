@@ -123,6 +123,13 @@ describe("a payment under a lock", () => {
     assert.strictEqual(declarations(server!.code + locked!.code), declarations(tested))
   })
 
+  itVirtual("an empty order cannot be paid, and stays open", () =>
+    Effect.gen(function*() {
+      const order = yield* startOrder(scriptedBank(["garbled"]).layer)
+      assert.strictEqual((yield* Effect.flip(order.call("Pay")))._tag, "EmptyOrder")
+      yield* order.call("Add", { cents: 1_750 })
+    }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["payment"]).pipe(Layer.provide(MemoryBackend.layer)))))
+
   /** Each row has a script, and the errors that the buyer sees before a payment succeeds. */
   const RELOADS = [
     ["the lock times out", [["lost"]], ["CallTimeout"]],

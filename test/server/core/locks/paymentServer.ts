@@ -3,6 +3,7 @@ import { Context, Effect, Exit, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
 class Declined extends Schema.TaggedError<Declined>()("Declined", {}) {}
+class EmptyOrder extends Schema.TaggedError<EmptyOrder>()("EmptyOrder", {}) {}
 class NotOpen extends Schema.TaggedError<NotOpen>()("NotOpen", {}) {}
 
 const Cents = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 10_000_000 }))
@@ -19,7 +20,7 @@ class Order extends DgenServer.Service<Order>()("Order", {
     Cancel: DgenServer.call({ error: NotOpen }),
     Pay: DgenServer.call({
       success: Schema.String,
-      error: Schema.Union([Declined, NotOpen]),
+      error: Schema.Union([Declined, EmptyOrder, NotOpen]),
       locks: true
     })
   }
@@ -38,6 +39,7 @@ const behaviour = Order.behaviour({
         : Effect.fail(new NotOpen()),
     Pay: (_, order) => {
       if (order.status === "cancelled") return Effect.fail(new NotOpen())
+      if (order.cents === 0) return Effect.fail(new EmptyOrder())
       if (order.receipt !== undefined) return DgenServer.reply(order.receipt, order)
       return DgenServer.lock({ ...order, status: "paying" })
     }

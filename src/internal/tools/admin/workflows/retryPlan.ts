@@ -38,7 +38,9 @@ export interface RetryPlan {
  * Advice for starting a removed execution again. Its idempotency keys derive from whatever starts it, so a second
  * attempt of the same job would give it the same keys.
  */
-export const RESTART_ADVICE = "Start the execution again from outside any job, for example from a script. " +
+export const RESTART_ADVICE = "If a server started the execution with onEnd, that server acts on the old end, " +
+  "so start the work again through that server. " +
+  "Otherwise start the execution again from outside any job, for example from a script. " +
   "A retry of the job that started it would repeat its idempotency keys, so a provider would not charge again."
 
 /** Returns a sentence with the first `max` items, or nothing if there are none. */

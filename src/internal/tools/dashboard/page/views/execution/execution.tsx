@@ -168,7 +168,8 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           : "It will be permanently deleted with its history. Executing the same payload will then start a new execution." +
             (hasOpenParent ? " A parent that has not received its result will get a defect." : "")}{" "}
         Its children keep their results. To repeat the execution's work, start it again from outside any job. A retry of
-        the job that started it would repeat its idempotency keys, so a provider would not charge again.
+        the job that started it would repeat its idempotency keys, so a provider would not charge again. If a server
+        started it with onEnd, start the work again through that server instead.
       </MutationButton>
     </>
   )
