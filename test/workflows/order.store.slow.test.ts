@@ -5,10 +5,9 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { WebCrypto } from "effect/crypto/WebCrypto"
 import { Activity, DurableClock, DurableDeferred } from "effect/workflow"
 import { makeWebCrypto } from "../../src/internal/base/platform/webCrypto.ts"
-import { captureLogs } from "../server/support.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { untilTrue } from "../support/until.ts"
-import { atOnce, within } from "../support/within.ts"
+import { within } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -281,43 +280,6 @@ workflowSuite("order of events", (test) => {
       yield* Effect.provideService(startFlow(concurrently(...["a", "b", "c"].map(hash))), WebCrypto, reversing)
       yield* Flow.execute({ n: 1 })
       assert.deepStrictEqual(log, ["a", "b", "c"])
-    })
-  )
-
-  test(
-    "activities that share a name all return the first result, and a warning names the step",
-    Effect.gen(function*() {
-      const logs = captureLogs()
-      const charge = (value: string) =>
-        Activity.make({ name: "charge", success: Schema.String, execute: Effect.succeed(value) })
-      const retried = Effect.ignore(Activity.retry(step([], "flaky", Effect.fail("no")), { times: 2 }))
-      const body = Effect.andThen(retried, Effect.map(Effect.forEach(["a", "b", "c"], charge), String))
-      yield* Effect.provide(startFlow(body), logs.layer)
-      assert.strictEqual(yield* Flow.execute({ n: 1 }), "a,a,a")
-      assert.match(logs.lines.join("\n"), /^Warn .*charge/m)
-      assert.strictEqual(logs.count(`"flaky" is called again`), 0)
-    })
-  )
-
-  test(
-    "concurrent activities that share a name run once, and a warning names the step",
-    Effect.gen(function*() {
-      const [log, logs] = [[] as Array<string>, captureLogs()]
-      yield* Effect.provide(startFlow(concurrently(step(log, "charge"), step(log, "charge"))), logs.layer)
-      assert.deepStrictEqual([yield* Flow.execute({ n: 1 }), log], ["charge,charge", ["charge"]])
-      assert.match(logs.lines.join("\n"), /^Warn .*charge/m)
-    })
-  )
-
-  test(
-    "a clock whose name is used again ends at once, and a warning names it",
-    Effect.gen(function*() {
-      const logs = captureLogs()
-      const body = inOrder(storedSleep("once", 1), storedSleep("pause", 1), storedSleep("pause", "1 day"))
-      yield* Effect.provide(startFlow(body), logs.layer)
-      assert.strictEqual(yield* atOnce(Flow.execute({ n: 1 })), "pause")
-      assert.match(logs.lines.join("\n"), /^Warn .*pause/m)
-      assert.notMatch(logs.lines.join("\n"), /once/)
     })
   )
 

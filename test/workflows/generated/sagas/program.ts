@@ -202,7 +202,7 @@ const generateFault = (root: Node, operator: Saga["operator"], random: SeededRan
 }
 
 /** The gate runs the seeds from 1 to this one. */
-export const GATE_SEEDS = 60
+export const GATE_SEEDS = 120
 
 export const generate = (seed: number): Saga => {
   const random = new SeededRandom(seed, 2)
