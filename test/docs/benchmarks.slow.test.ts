@@ -15,6 +15,10 @@ it("the benchmarks page and the charts show the stored results", () => {
   }
 })
 
+it("every table of the benchmarks page has stored results", () => {
+  assert.notInclude(read("docs/reference/benchmarks.md"), "No results are stored")
+})
+
 it("--help describes every benchmark of the page, and starts none", () => {
   const names = Object.keys(TABLES)
   const help = spawnSync(process.execPath, ["bench/main.mjs", names.join(), "--help"], { cwd: root, encoding: "utf8" })
