@@ -9,7 +9,7 @@ const MIB = 2 ** 20
 /** With up to this much memory, V8 gives a semi-space only 1 MiB by default. */
 const SMALL_MEMORY_BYTES = 512 * MIB
 
-const FLAG = /--max[-_]semi[-_]space[-_]size=(\d+)/g
+const FLAG = /--max[-_]semi[-_]space[-_]size="?(\d+)/g
 
 /**
  * Returns whether a semi-space can have only 1 MiB. V8 reports only its present size, which is also small after an idle

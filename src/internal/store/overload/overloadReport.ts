@@ -92,7 +92,7 @@ const describeStart = (name: Subject): string =>
 const describeMemory = (): string =>
   isYoungGenerationSmall()
     ? ". V8's young generation is very small in this process, so garbage collection takes much of its CPU time. " +
-      "Give the process at least 512 MB of memory, and set NODE_OPTIONS=--max-semi-space-size=32"
+      "Give the process at least 512 MB of memory, and set NODE_OPTIONS=--max-semi-space-size=32 before Node starts"
     : ""
 
 const describeEnd = ({ calls, requests }: Episode): string =>
