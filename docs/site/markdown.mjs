@@ -8,6 +8,8 @@ const IMAGES = "docs/images/"
 
 const API_NAME = /^[A-Z]\w+(?:\.\w+)?$/
 
+const RANGE = /\([\d,.]+–[\d,.]+\)/g
+
 /** Returns the path of the page that TypeDoc has written for a name such as `Jobs` or `DgenServer.HostOptions`. */
 const findApiPage = (name, source) => {
   const [module, member] = name.split(".")
@@ -58,6 +60,9 @@ export const gitHubMarkdown = (md) => {
       if (token.type.startsWith("html_")) token.content = resolveHtml(token.content, resolve)
     }
   })
+  // A browser would break a range such as (572–688) after its dash.
+  const renderText = md.renderer.rules.text
+  md.renderer.rules.text = (...args) => renderText(...args).replace(RANGE, `<span class="range">$&</span>`)
   // Vue would evaluate `{{ ... }}`.
   for (const name of ["text", "code_inline"]) {
     const render = md.renderer.rules[name]
