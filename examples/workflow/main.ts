@@ -50,7 +50,7 @@ const program = Effect.gen(function*() {
   const first = yield* startWorker("worker 1")
   yield* Effect.promise(() => once(first, "message"))
   yield* stop(first, () => first.kill("SIGKILL"))
-  yield* Console.log("worker 1 is killed with SIGKILL; worker 2, which has a patch, takes over when the lease expires")
+  yield* Console.log("worker 1 gets SIGKILL; worker 2, which has a patch, takes over when the lease expires")
   yield* startWorker("worker 2")
   yield* decide("A", true)
   yield* Console.log(`result: ${yield* Order.execute({ orderId: "A" })}`)
