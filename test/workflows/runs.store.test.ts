@@ -276,7 +276,8 @@ workflowSuite("runs", (test) => {
       yield* Tenant.transact(Jobs.make(["effect-dgen/workflow", "Flow"], { data: Schema.Null }).remove(id))
       const findings = yield* Stream.runCollect(Admin.tenants.check())
       assert.deepStrictEqual(findings.map(({ problem }) => problem), [
-        `workflow "Flow", execution "${id}": the execution has no job`
+        `workflow "Flow", execution "${id}": the execution has lost the job that runs it and later deletes it, ` +
+        "so it neither continues nor expires"
       ])
       yield* Flow.resume(id)
       yield* startProcess(Flow.toLayer(() => Effect.succeed("done")))

@@ -135,7 +135,10 @@ storeSuite((store, backend) => {
     assert.deepInclude(bob, { input: { definition: "Cart", tuid: `["user-bob"]` }, isRedacted: false })
     assert.isEmpty(yield* Stream.runCollect(Admin.tenants.check()))
     yield* transact(withAttempt((tx) => Effect.sync(() => AuditedServers.in(tx.prefix, []).clear(tx, []))))
-    assert.match((yield* Stream.runCollect(Admin.tenants.check()))[0]!.problem, /audit record 3 is not indexed/)
+    assert.match(
+      (yield* Stream.runCollect(Admin.tenants.check()))[0]!.problem,
+      /audit record 3 is not listed under its server/
+    )
   })
 
   test("a denied request records the id of a server, job or execution only if it exists", function*() {

@@ -182,7 +182,7 @@ storeSuite((store, backend) => {
               `server unreadable: the row ["header"] is damaged: the lock in the server's header cannot be decoded`,
               corruptHeader(first("header"))
             ],
-            ["has state rows but no header", cleared(first("header"))],
+            ["the server's main record is missing", cleared(first("header"))],
             ["the state cannot be decoded: ", corrupted(last("state"))],
             ["the state cannot be decoded: ", cleared(first("state"))],
             [`chunks: the row ["item",`, cleared(first("item"))],
@@ -198,21 +198,24 @@ storeSuite((store, backend) => {
             [`unreadable: the row ["dead",`, corrupted(last("dead"))],
             ["dead letters, but found 2", cleared(first("deadCount"))],
             [`chunks: the row ["lock",`, cleared(first("lock"))],
-            ["a message is stored for a lock that is not held", added("lock", new Uint8Array(20), 0)],
+            ["a message is stored for a locked handler whose lock is not held", added("lock", new Uint8Array(20), 0)],
             [`unreadable: the row ["wait","none"] is damaged: its key is invalid`, added("wait", "none")],
             [`unreadable: the row ["idem","echo"]`, corrupted(first("idem", "echo"))],
-            ["idempotency key \"echo\" has no expiry entry", cleared(findExpiryRow(base, kind, "echo"))],
+            ["idempotency key \"echo\" is not scheduled for deletion", cleared(findExpiryRow(base, kind, "echo"))],
             [`chunks: the row ["idemChunk","echo",`, cleared(first("idemChunk"))],
-            ["a reply chunk of idempotency key \"none\"", added("idemChunk", "none", 1, 1)],
-            ["key \"later\" is open, but the index of open keys does not match", cleared(first("idemOpen", "later"))],
-            ["an open-key entry of idempotency key \"none\"", added("idemOpen", "none")],
-            ["has no matching id record", cleared(first("timerId"))],
-            ["timer \"timer\" has an id record but does not exist", cleared(first("timer"))],
+            ["a part of the reply of idempotency key \"none\"", added("idemChunk", "none", 1, 1)],
+            [
+              "key \"later\" belongs to an unfinished message, but its record and the list",
+              cleared(first("idemOpen", "later"))
+            ],
+            ["an entry for the unfinished message of idempotency key \"none\"", added("idemOpen", "none")],
+            ["cannot be found by its id", cleared(first("timerId"))],
+            ["timer \"timer\" is listed by its id but has no due time stored", cleared(first("timer"))],
             [`unreadable: the row ["timer",`, corrupted(first("timer"))],
-            ["but its agenda is not split", cleared(first("agenda"))],
+            ["that its main timer record does not refer to", cleared(first("agenda"))],
             [`unreadable: the row ["agenda"]`, corrupted(first("agenda"))],
             ["timers, but found 1", cleared(first("timerCount"))],
-            ["is missing from its definition's server list", Effect.succeed(clear(listKey(base, kind)))],
+            ["is missing from its definition's list of servers", Effect.succeed(clear(listKey(base, kind)))],
             ["which has no state", Effect.succeed(set(listKey(base, kind, ["gone"]), new Uint8Array(0)))],
             [
               `definition unreadable: the row ["manifest"]`,
@@ -225,7 +228,7 @@ storeSuite((store, backend) => {
             [`tenant unknown: unknown key ["other"]`, Effect.succeed(set(Tuple.pack(["other"], base), junk))],
             [`tenant unknown: unknown key ["s",7]`, Effect.succeed(set(Tuple.pack(["s", 7], base), junk))],
             [
-              "process 0x0102 has a commit marker but no record",
+              "process 0x0102 is not registered, but has left a row that tracks its commits",
               Effect.succeed(set(Tuple.pack(["p", Uint8Array.of(1, 2), "commit", 0], base), junk))
             ]
           ]
@@ -235,22 +238,22 @@ storeSuite((store, backend) => {
           yield* assertHealthy
           yield* assertDetected(
             "a missing lock message",
-            "the lock's message is missing and has been lost",
+            "the message of its locked handler is lost",
             Effect.map(at("lock"), (rows) => rows.map(({ key }) => clear(key)))
           )
           yield* assertFinding(
-            "key \"orphan\" is open, but its message is missing",
+            "key \"orphan\" belongs to an unfinished message that is not stored",
             Effect.succeed(set(Tuple.pack(["idem", "orphan"], server), packValue([1, 0, new Uint8Array(32), "none"])))
           )
           if (kind === "hosted") {
             const readyMarkers = yield* requireRows(base, "d", "HostedJournal", "ready")
             yield* assertFinding("has messages but no ready marker", Effect.succeed(clear(readyMarkers[0]!.key)))
             yield* assertFinding(
-              "the alarm index entry of [\"gone\"] does not match",
+              "server [\"gone\"] is listed for a wake-up",
               Effect.succeed(set(Tuple.pack(["d", "HostedJournal", "alarm", 0, 7, ["gone"]], base), new Uint8Array(0)))
             )
             yield* assertFinding(
-              "the expiry alarm index entry of [\"gone\"] does not match",
+              "server [\"gone\"] is listed for a clean-up",
               Effect.succeed(
                 set(Tuple.pack(["d", "HostedJournal", "expiry", 0, 7, ["gone"], ""], base), new Uint8Array(0))
               )
@@ -308,25 +311,25 @@ storeSuite((store, backend) => {
         const added = (...elements: Tuple.Tuple) => Effect.succeed(set(Tuple.pack(elements, type), new Uint8Array(0)))
         const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
           [`unreadable: the row ["job","finished"]`, corrupted(first("job", "finished"))],
-          ["an index entry of job \"finished\" is outdated", cleared(first("job", "finished"))],
-          ["job \"running\" has a lease, but is not running", cleared(first("job", "running"))],
-          ["has missing data chunks", cleared(first("chunk", "later"))],
+          ["an entry that does not match job \"finished\"", cleared(first("job", "finished"))],
+          ["job \"running\" has a lease but is not running", cleared(first("job", "running"))],
+          ["has lost a part of its data", cleared(first("chunk", "later"))],
           [
-            "a data chunk belongs to job \"dead\", which does not exist or is not chunked",
+            "a part of the data of job \"dead\" is stored, but the job does not use it",
             added("chunk", "dead", 1, 1)
           ],
-          ["job \"dead\" is dead, but has no index entry", cleared(first("ended", "dead"))],
+          ["job \"dead\" is dead, but is missing from the list", cleared(first("ended", "dead"))],
           // With an end time in the past, the cleanup could remove this entry before the check.
           ["finished jobs, but found 2", added("ended", "finished", 2 ** 50, "none")],
-          ["job \"later\" is pending, but has no index entry", cleared(first("pending"))],
-          ["job \"held\" is pending, but has no index entry", cleared(first("now", 1, "k"))],
-          ["job \"held\" has no ready marker", cleared(first("next", "hold"))],
-          ["is listed as held, but has no hold", cleared(first("next", "hold"))],
-          ["is not indexed, so neither its time nor a deploy ends it", cleared(first("next", "hold-end"))],
-          ["but none of its jobs is running", cleared(first("concurrency", "k"))],
-          ["is running without a lease record", cleared(first("lease", "job"))],
-          ["has no heartbeat, so it cannot expire", cleared(first("heartbeat"))],
-          ["does not match its lease record", Effect.succeed(set(heartbeatKey(type), Tuple.pack(["job", "none"])))],
+          ["job \"later\" is pending, but is missing from the list", cleared(first("pending"))],
+          ["job \"held\" is pending, but is missing from the list", cleared(first("now", 1, "k"))],
+          ["job \"held\" is pending but not marked for workers", cleared(first("next", "hold"))],
+          ["is listed as held, but the record of its waiting jobs is missing", cleared(first("next", "hold"))],
+          ["is held but not listed as held", cleared(first("next", "hold-end"))],
+          ["but none is running", cleared(first("concurrency", "k"))],
+          ["is running without a stored lease", cleared(first("lease", "job"))],
+          ["has no heartbeat, so the job is not retried", cleared(first("heartbeat"))],
+          ["heartbeat matches no lease", Effect.succeed(set(heartbeatKey(type), Tuple.pack(["job", "none"])))],
           [
             "a \"dependents-id\" row belongs to job \"none\", which does not exist",
             Effect.succeed(set(Tuple.pack(["dependents-id", "none"], type), packValue([1, 1])))
@@ -340,7 +343,7 @@ storeSuite((store, backend) => {
               Effect.as(set(Tuple.pack(["concurrency", "k"], type), encodeInt64(3)))
             )
           ],
-          ["a concurrency key has 1 running jobs, but no counter", cleared(first("concurrency", "k"))],
+          ["a concurrency key has 1 running jobs but no counter", cleared(first("concurrency", "k"))],
           ["pending jobs, but found", Effect.map(first("count"), ({ key }) => set(key, encodeInt64(77)))],
           [`jobs unknown: unknown key ["other"]`, added("other")]
         ]
@@ -399,15 +402,15 @@ storeSuite((store, backend) => {
         const headProblem = "server missing: durable action \"Send\""
         const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
           [`${headProblem} has no job`, cleared(job)],
-          [`${headProblem} is the head of an outbox without a next sequence number`, cleared(first("next"))],
-          [`${headProblem} is missing from the definition's stored tags`, cleared(first("tag"))],
+          [`${headProblem} is in an outbox that has lost the counter`, cleared(first("next"))],
+          [`${headProblem} is missing from the definition's list of kinds of action`, cleared(first("tag"))],
           [`server unreadable: the row ["head",`, corrupted(first("head"))],
           [`server unreadable: the row ["next",`, corrupted(first("next"))],
-          ["durable action 0 waits in an outbox without a head", cleared(first("head"))],
-          ["the outbox has a next sequence number but no head", cleared(first("head"))],
-          ["is a durable action of [\"journal\",7], but not the outbox head", cleared(first("head"))],
+          ["durable action 0 waits for an earlier action that is not in the outbox", cleared(first("head"))],
+          ["the outbox is marked as in use but has no first durable action", cleared(first("head"))],
+          ["is a durable action of [\"journal\",7], but is not first in that server's outbox", cleared(first("head"))],
           [
-            "server counter: durable action 1 is not below the next sequence number, 1",
+            "server counter: durable action 1 has a number that the outbox has not assigned yet (the next is 1)",
             setTo(first("next"), packValue(1))
           ],
           [`server unreadable: the row ["row",["journal",7],1,`, corrupted(last("row"))],
@@ -429,7 +432,7 @@ storeSuite((store, backend) => {
         }
         yield* assertDetected(
           "an outbox head of another server that refers to the same job",
-          "durable action \"Send\" does not belong to this server",
+          "durable action \"Send\" is in this server's outbox, but does not belong to this server",
           Effect.map(first("head"), ({ value }) => [set(Tuple.pack(["head", ["journal", 8]], outbox), value)])
         )
       })

@@ -101,7 +101,7 @@ test(
     const findings = yield* Stream.runCollect(Admin.tenants.check())
     assert.deepStrictEqual(
       findings.map(({ problem }) => problem),
-      Array.makeBy(45, (id) => `job ${id} has missing data chunks`)
+      Array.makeBy(45, (id) => `job ${id} has lost a part of its data, so the data cannot be read`)
     )
   })
 )

@@ -321,7 +321,10 @@ describe("the CLI on a store in use", () => {
       )
       const found = yield* spawnCli(["tenants", "check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
-      assert.match(found.out, /orphan +server +Cart \["lost"\] +the server has state rows but no header/)
+      assert.match(
+        found.out,
+        /orphan +server +Cart \["lost"\] +parts of a state are stored, but the server's main record is missing/
+      )
       assert.include(found.err, "the check found 1 problem")
       const [finding, summary] = (yield* run(["tenants", "check", "--store", store, "--tenant", "damaged", "--json"]))
         .out

@@ -20,7 +20,10 @@ export const checkActivity = Effect.fnUntraced(function*(tx: Attempt): Effect.fn
     tx.getRange(begin, known[index] ?? prefixOf(Number.MAX_SAFE_INTEGER), { limit: 1, snapshot: true })
   )
   if ((yield* allReads(gaps)).some((rows) => rows.length > 0)) {
-    findings.add("orphan", "the activity roll-ups have rows of an hour that is not listed")
+    findings.add(
+      "orphan",
+      "the data of the activity charts includes an hour that is not in their list of hours, so it is never deleted"
+    )
   }
   return { findings: findings.all, next: undefined }
 })

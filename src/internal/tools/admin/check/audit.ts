@@ -8,7 +8,7 @@ import { hasKey, rule } from "./rule.ts"
 export const AUDIT_RULES = [
   rule(AuditRecords, (tx, { expect, key: [number], value: { server } }) => {
     if (server === undefined) return undefined
-    const problem = `audit record ${number} is not indexed by its server, so a purge does not find it`
+    const problem = `audit record ${number} is not listed under its server, so a purge leaves the server's id in it`
     return expect(hasKey(tx, indexKey(tx, server, number)), "missing", problem)
   })
 ]

@@ -47,18 +47,19 @@ const matchAgenda = (
     Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"), (row) =>
       Math.floor(row?.[field] ?? NaN) === millis),
     "orphan",
-    `the ${label} index entry of ${printElement(tuid)} does not match the server's ${label}`
+    `server ${printElement(tuid)} is listed for ${label} at a time that it does not record, ` +
+      "so the entry is outdated or the server has lost data"
   )
 
 export const DEFINITION_RULES = [
-  requires(ServerList, Headers, "the server list", "state"),
-  requires(LoadFailures, Headers, "the index of stuck servers", "state"),
-  requires(DeadIndex, DeadLetterCount, "the index of stuck servers", "dead letters"),
-  rule(Alarms, (tx, row) => matchAgenda(tx, row, "indexedMillis", "alarm")),
+  requires(ServerList, Headers, "the list of servers", "state, so its state may be lost"),
+  requires(LoadFailures, Headers, "the list of stuck servers", "state, so its state may be lost"),
+  requires(DeadIndex, DeadLetterCount, "the list of stuck servers", "count of dead letters, so they may be lost"),
+  rule(Alarms, (tx, row) => matchAgenda(tx, row, "indexedMillis", "a wake-up")),
   // The entry of an idempotency record may outlive it, for example after a kill.
   rule(
     Expiries,
-    (tx, row) => row.key[3] === EXPIRY_ALARM ? matchAgenda(tx, row, "expiryMillis", "expiry alarm") : undefined
+    (tx, row) => row.key[3] === EXPIRY_ALARM ? matchAgenda(tx, row, "expiryMillis", "a clean-up") : undefined
   )
 ]
 

@@ -37,7 +37,11 @@ type LogRow = CheckedRow<readonly [string, Tuple.Tuple], unknown, unknown>
 
 /** Requires the log's head. Killing a server finds its log by that key, and would otherwise leave the events behind. */
 const checkHead = (tx: Attempt, { expect, path }: LogRow) =>
-  expect(LogHeads.in(tx.prefix, path).has(tx, [], "snapshot"), "missing", "the event log has no head")
+  expect(
+    LogHeads.in(tx.prefix, path).has(tx, [], "snapshot"),
+    "missing",
+    "the event log has data but is not marked as existing, so killing the server would leave its events behind"
+  )
 
 const eventRule = rule(
   Events,
@@ -49,7 +53,7 @@ const eventRule = rule(
     let { contents } = event
     if (event.size > MAX_INLINE_BYTES) {
       const body = yield* EventBodies.of(log).read(tx, key, "snapshot")
-      if (body === undefined) return report("chunks", `${subject}: it has no chunks`)
+      if (body === undefined) return report("chunks", `${subject} has lost its contents, so it cannot be read`)
       if (body.damage) return
       contents = body.value
     }
@@ -58,7 +62,10 @@ const eventRule = rule(
     }
     const order = yield* EventOrder.of(log.shared).get(tx, key, "snapshot")
     if (sameValue(order && eventId(position, order), event.id)) return
-    report("missing", `${subject} is not in the order index, so projections and retention miss it`)
+    report(
+      "missing",
+      `${subject} is missing from the list of all events of its definition, so projections and retention miss it`
+    )
   }),
   decodeEventSize
 )
@@ -74,16 +81,20 @@ export const EVENT_RULES = [
       expect(
         Events.in(tx.prefix, path).has(tx, key, "snapshot"),
         "orphan",
-        "the event log has a chunk of an event that does not exist"
+        "the event log has a part of an event that does not exist, so that event may be lost"
       )
   ),
   rule(EventOrder, (tx, { expect, key, path: [name], rawKey, report, value }) => {
     const row = makeOrderRowDecoder(getEventKeys(tx.prefix, name))({ key: rawKey, value })
     if (isDamagedOrderRow(row)) {
-      report("unreadable", "a row of the events' order index cannot be decoded")
+      report(
+        "unreadable",
+        "an entry in the list of the definition's events cannot be decoded, so projections may miss an event"
+      )
       return
     }
-    const problem = `the order index refers to an event of ${printElement(row.log.tuid)} that does not exist`
+    const problem = `an event of server ${printElement(row.log.tuid)} is listed ` +
+      "for projections but does not exist, so it may be lost"
     return expect(Events.of(row.log).has(tx, key, "snapshot"), "orphan", problem)
   })
 ]

@@ -21,7 +21,7 @@ export const IDEMPOTENCY_RULES = [
       record._tag === "Open" ? undefined : expect(
         hasKey(tx, expiryKey(serverKeysFor(tx, { name, tuid }).ref, record.expiryMillis, key)),
         "missing",
-        `${label(key)} has no expiry entry and will never expire`
+        `${label(key)} is not scheduled for deletion, so it will never expire`
       )
   )
 ]
@@ -38,29 +38,48 @@ export const checkIdempotencyRecords = ({ findings, messages, queued, rowsOf }: 
     if (record._tag === "Open") {
       const isInIndex = open.delete(key)
       if (record.isIndexed !== isInIndex) {
-        findings.add("missing", `${label(key)} is open, but the index of open keys does not match`)
+        findings.add(
+          "missing",
+          `${label(key)} belongs to an unfinished message, but its record and the list of such keys disagree`
+        )
       }
       if (!record.isIndexed && !messageKeys.has(key)) {
-        findings.add("orphan", `${label(key)} is open, but its message is missing`)
+        findings.add(
+          "orphan",
+          `${label(key)} belongs to an unfinished message that is not stored, so the message may be lost`
+        )
       }
       continue
     }
     const hasChunks = longReplies.delete(key)
     const needsChunks = record.reply === "chunked"
     if (hasChunks !== needsChunks) {
-      findings.add("chunks", `the reply for ${label(key)} has missing or extra chunks`)
+      findings.add(
+        "chunks",
+        `the reply for ${label(key)} has missing or extra parts, so a repeated call may not get it`
+      )
     }
   }
   // The loop has removed each row that belongs to a record.
   const orphans = {
-    "a reply chunk": longReplies,
-    "an open-key entry": open
+    "a part of the reply": longReplies,
+    "an entry for the unfinished message": open
   }
   for (const [row, keys] of Object.entries(orphans)) {
-    for (const key of keys) findings.add("orphan", `${row} of ${label(key)} has no matching record`)
+    for (const key of keys) {
+      findings.add(
+        "orphan",
+        `${row} of ${label(key)} has no matching idempotency record, so a repeated message may take effect again`
+      )
+    }
   }
   const queuedKeys = new Set(queued.map(({ key }) => key))
   for (const key of keysOf(rowsOf(QueuedKeys))) {
-    if (!queuedKeys.has(key)) findings.add("orphan", `${label(key)} is listed as queued, but no queued message has it`)
+    if (!queuedKeys.has(key)) {
+      findings.add(
+        "orphan",
+        `${label(key)} is listed as queued, but no queued message has it, so the message may be lost`
+      )
+    }
   }
 }

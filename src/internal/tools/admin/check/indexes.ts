@@ -36,20 +36,30 @@ export const checkServerIndexes = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   const rows = rowsOf(ServerIndexKeys)
   if (rows.length > 0 && header?.indexes === undefined) {
-    findings.add("orphan", "the server has index keys that its header does not record")
+    findings.add(
+      "orphan",
+      "the server has secondary index keys but is not recorded as indexed, so queries may return outdated results"
+    )
   }
   yield* Effect.forEach(
     rows.filter(Table.isIntact),
     ({ key: [id, key] }) =>
       Effect.map(IndexEntries.in(tx.prefix, [keys.ref.name, id]).has(tx, [key, keys.tuid], "snapshot"), (exists) => {
-        if (!exists) findings.add("missing", `a key of the server has no entry in the index ${id}`)
+        if (!exists) {
+          findings.add(
+            "missing",
+            `a key of the server has no entry in the secondary index ${id}, so queries for that key miss the server`
+          )
+        }
       }),
     { concurrency: ROWS_PER_READ, discard: true }
   )
   if (header === undefined) return
   const catalog = yield* readCatalog(tx, keys.ref.name, "snapshot")
   for (const id of header.indexes ?? []) {
-    if (!catalog.some((index) => index.id === id)) findings.add("orphan", `the header names the unknown index ${id}`)
+    if (!catalog.some((index) => index.id === id)) {
+      findings.add("orphan", `the server is recorded as part of the secondary index ${id}, which does not exist`)
+    }
   }
   for (const { id, isDropping } of catalog) {
     if (isDropping || header.indexes?.includes(id)) continue
@@ -63,7 +73,10 @@ export const checkServerIndexes = Effect.fnUntraced(function*(
     // be computed, or if the backfill, which visits all servers in tuid order, has not reached it.
     const isAhead = position !== undefined && Tuple.compare(position.last ?? [], keys.tuid) < 0
     if (!isMarked && !isSkipped && !isAhead) {
-      findings.add("missing", `the index ${id} does not cover the server, and no host will index it`)
+      findings.add(
+        "missing",
+        `the server is not in the secondary index ${id} and no host will add it, so queries miss it`
+      )
     }
   }
 })
@@ -71,7 +84,7 @@ export const checkServerIndexes = Effect.fnUntraced(function*(
 const findIndex = (tx: Attempt, [name, id]: readonly [string, string]) =>
   Effect.map(readCatalog(tx, name, "snapshot"), (catalog) => catalog.find((registered) => registered.id === id))
 
-const UNREGISTERED = "a row belongs to a secondary index that is not registered"
+const UNREGISTERED = "a row is left from a secondary index that the definition does not have, so no query uses it"
 
 const isRegistered = (table: Table.Table<typeof IndexSpace, any, any>) =>
   rule(table, (tx, { expect, path }) => expect(Effect.map(findIndex(tx, path), Boolean), "orphan", UNREGISTERED))
@@ -86,7 +99,11 @@ export const INDEX_RULES = [
       if (index.isDropping || (yield* ServerIndexKeys.in(tx.prefix, [name, tuid]).has(tx, [id, key], "snapshot"))) {
         return
       }
-      report("orphan", `the index ${id} has an entry for ${printElement(tuid)}, which does not have that key`)
+      report(
+        "orphan",
+        `the secondary index ${id} lists server ${printElement(tuid)} ` +
+          "under a key that it does not have, so queries may return it wrongly"
+      )
     })
   )
 ]

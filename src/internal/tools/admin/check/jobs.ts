@@ -45,7 +45,7 @@ const MAX_RUNNING_JOBS = 2_000
 const belongsToJob = (
   table: Table<typeof Layout.JobType, any, any>,
   position: number,
-  problem = (job: string) => `a "${table.name[0]}" row belongs to ${job}, which does not exist`,
+  problem = (job: string) => `a "${table.name[0]}" row belongs to ${job}, which does not exist and may be lost`,
   matches: (job: StoredJobRow, keys: Layout.JobKeys, id: Tuple.Element, rawKey: Uint8Array) => boolean = () => true
 ) =>
   rule(table, (tx, { expect, key, path: [type], rawKey }) => {
@@ -100,38 +100,49 @@ export const JOB_RULES = [
       if (body.bytes === undefined) {
         const chunks = yield* JobChunks.of(keys).read(tx, [id], "snapshot")
         const isComplete = chunks?.value?.length === sizeOf(body)
-        if (!isComplete) report("chunks", `${name} has missing data chunks`)
+        if (!isComplete) report("chunks", `${name} has lost a part of its data, so the data cannot be read`)
       }
       // The job is a durable action, and `requester` is the tuid of the server that asked for it.
       if (requester !== undefined) {
         const isIndexed = Requesters.of(keys).has(tx, [requester, id], "snapshot")
-        yield* expect(isIndexed, "missing", `${name} is not indexed by its server, so a purge does not find it`)
+        yield* expect(
+          isIndexed,
+          "missing",
+          `${name} is a durable action that is not listed under its server, so a purge does not find it`
+        )
         const isListed = state === "dead"
           ? DeadActions.of(keys).has(tx, [requester, id], "snapshot")
           : Effect.succeed(true)
-        yield* expect(isListed, "missing", `${name} is dead, but its server does not show it`)
+        yield* expect(
+          isListed,
+          "missing",
+          `${name} is a dead durable action, but is missing from its server's list of them`
+        )
       }
       // `onEnd` is the job's continuation: the message that tells a server how the job has ended.
       if (onEnd?.hosted === false && !hasEnded(state)) {
         const manifest = decodeManifest(yield* tx.get(manifestKey(tx.prefix, onEnd.name), "snapshot"))
         const problem = `${name} was added before ${
           printElement(onEnd.name)
-        } was hosted, so its continuation notifies no host`
+        } was hosted, so no host is notified of its onEnd message`
         if (manifest?.hosted === true) report("missing", problem)
       }
       const entry = indexKey(keys, id, row)
       if (entry !== undefined) {
         if ((yield* tx.get(entry, "snapshot")) === undefined) {
-          report("missing", `${name} is ${state}, but has no index entry`)
+          report(
+            "missing",
+            `${name} is ${state}, but is missing from the list of ${state} jobs, so workers and listings do not find it`
+          )
         }
         if (state === "pending" && !isWaiting(row) && row.concurrencyKey !== undefined) {
-          const problem =
-            `${name} has no ready marker, so no worker finds it until its concurrency key gets another job`
+          const problem = `${name} is pending but not marked for workers, ` +
+            "so no worker finds it until its concurrency key gets another job"
           yield* expect(isAnnounced(tx, keys, row.concurrencyKey, row), "missing", problem)
         }
         return
       }
-      const problem = `${name} is running without a lease record, so its lease cannot expire`
+      const problem = `${name} is running without a stored lease, so it is not retried if its worker crashes`
       yield* expect(isNamedByLease(tx, keys, id, row.token!), "missing", problem)
     }),
     ({ body }) => sizeOf(body)
@@ -140,7 +151,7 @@ export const JOB_RULES = [
     belongsToJob(
       index,
       -1,
-      (job) => `an index entry of ${job} is outdated, or the job does not exist`,
+      (job) => `a list of jobs has an entry that does not match ${job}, so the entry is outdated or the job is lost`,
       (job, keys, id, entry) => isCurrentIndexKey(keys, id, job, entry)
     )
   ),
@@ -149,13 +160,15 @@ export const JOB_RULES = [
   belongsToJob(
     JobChunks,
     0,
-    (job) => `a data chunk belongs to ${job}, which does not exist or is not chunked`,
+    (job) => `a part of the data of ${job} is stored, but the job does not use it or is lost`,
     ({ body }) => body.bytes === undefined
   ),
   rule(
     Leases,
     Effect.fnUntraced(function*(tx, { expect, key: [kind, id], path, value: { jobIds, stamp } }) {
-      const problem = `the lease of job ${printElement(jobIds[0]!)} has no heartbeat, so it cannot expire`
+      const problem = `the lease of job ${
+        printElement(jobIds[0]!)
+      } has no heartbeat, so the job is not retried if its worker crashes`
       yield* expect(Heartbeats.in(tx.prefix, path).has(tx, [stamp], "snapshot"), "missing", problem)
       // A lease record that several jobs of one claim share is not updated when one ends, so it may name finished jobs.
       if (kind !== "job") return
@@ -163,7 +176,11 @@ export const JOB_RULES = [
         JobRows.in(tx.prefix, path).read(tx, [id], "snapshot"),
         (job) => job !== undefined && (!isIntact(job) || job.value.state === "running")
       )
-      yield* expect(isRunning, "orphan", `job ${printElement(id)} has a lease, but is not running`)
+      yield* expect(
+        isRunning,
+        "orphan",
+        `job ${printElement(id)} has a lease but is not running, so the lease is outdated or the job is lost`
+      )
     })
   ),
   rule(Heartbeats, (tx, { expect, key: [stamp], path, value: name }) =>
@@ -171,34 +188,43 @@ export const JOB_RULES = [
       Effect.map(Leases.in(tx.prefix, path).get(tx, name, "snapshot"), (lease) =>
         lease !== undefined && Tuple.equalsBytes(lease.stamp, stamp)),
       "orphan",
-      "a heartbeat does not match its lease record"
+      "a worker's heartbeat matches no lease, so it is outdated or the lease of a running job is lost"
     )),
   rule(
     Holds,
     Effect.fnUntraced(function*(tx, { expect, key: [key], path, value: hold }) {
-      const name = `the hold of concurrency key ${printElement(key)}`
+      const name = `concurrency key ${printElement(key)}`
       // `HoldEnds` lets claims find the holds that have expired, or were made under limits that a deploy has changed.
       const hasEnd = HoldEnds.in(tx.prefix, path).has(tx, [hold.limitsId, hold.untilMillis, key], "snapshot")
-      yield* expect(hasEnd, "missing", `${name} is not indexed, so neither its time nor a deploy ends it`)
+      yield* expect(
+        hasEnd,
+        "missing",
+        `${name} is held but not listed as held, so its jobs may still wait after its limit has passed or changed`
+      )
       if (!hold.endsWithRun) return
       const isRunning = Effect.map(
         Layout.RunningCounts.in(tx.prefix, path).get(tx, [key], "snapshot"),
         (count = 0) => count > 0
       )
-      yield* expect(isRunning, "orphan", `${name} waits for the end of a run, but none of its jobs is running`)
+      yield* expect(
+        isRunning,
+        "orphan",
+        `${name} is held until one of its jobs ends, but none is running, so its pending jobs may not start`
+      )
     })
   ),
   rule(HoldEnds, (tx, { expect, key: [, , key], path }) =>
     expect(
       Holds.in(tx.prefix, path).has(tx, [key], "snapshot"),
       "orphan",
-      `the concurrency key ${printElement(key)} is listed as held, but has no hold`
+      `the concurrency key ${printElement(key)} is listed as held, ` +
+        "but the record of its waiting jobs is missing, so workers may not find them"
     )),
   rule(Dependents, (tx, { expect, key: [, , type, id] }) =>
     expect(
       JobRows.in(tx.prefix, [type]).has(tx, [id], "snapshot"),
       "orphan",
-      `the dependent job ${printElement(id)} of type ${printElement(type)} does not exist`
+      `the dependent job ${printElement(id)} of type ${printElement(type)} does not exist, so it may be lost`
     ))
 ]
 
@@ -256,6 +282,9 @@ const checkRunningCounters = Effect.fnUntraced(function*(jobScope: JobScope, sto
     )
   }
   for (const { length } of running.values()) {
-    findings.add("counter", `a concurrency key has ${length} running jobs, but no counter`)
+    findings.add(
+      "counter",
+      `a concurrency key has ${length} running jobs but no counter, so its concurrency limit may be exceeded`
+    )
   }
 })

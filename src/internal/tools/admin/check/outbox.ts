@@ -31,36 +31,64 @@ export const OUTBOX_RULES = [
       const action = `durable action ${JSON.stringify(tag)}`
       const { keys } = actionJobScope(tx, path[0], tag)
       const job = yield* JobRows.of(keys).read(tx, [id], "snapshot")
-      if (job === undefined) report("missing", `${action} has no job, so the outbox is blocked`)
+      if (job === undefined) {
+        report(
+          "missing",
+          `${action} has no job, so it is lost, and the server's later actions wait until a host skips it`
+        )
+      }
       if (job?.value !== undefined) {
         if (hasEnded(job.value.state)) {
-          report("orphan", `${action} has ended but is still the head, so the outbox is blocked`)
+          report(
+            "orphan",
+            `${action} has ended but is still first in the outbox, so the server's later actions do not run`
+          )
         }
         if (Tuple.compare(job.value.requester ?? [], key[0]) !== 0) {
-          report("orphan", `${action} does not belong to this server`)
+          report("orphan", `${action} is in this server's outbox, but does not belong to this server`)
         }
       }
       const hasSequence = NextSequences.in(tx.prefix, path).has(tx, key, "snapshot")
-      yield* expect(hasSequence, "missing", `${action} is the head of an outbox without a next sequence number`)
+      yield* expect(
+        hasSequence,
+        "missing",
+        `${action} is in an outbox that has lost the counter that orders its actions, so new ones may run out of order`
+      )
       const hasTag = Tags.in(tx.prefix, path).has(tx, [tag], "snapshot")
-      yield* expect(hasTag, "missing", `${action} is missing from the definition's stored tags`)
+      yield* expect(
+        hasTag,
+        "missing",
+        `${action} is missing from the definition's list of kinds of action, so tools may overlook it`
+      )
     })
   ),
   rule(NextSequences, (tx, { expect, key, path }) =>
     expect(
       Heads.in(tx.prefix, path).has(tx, key, "snapshot"),
       "orphan",
-      "the outbox has a next sequence number but no head, so no action will run"
+      "the outbox is marked as in use but has no first durable action, so no action will run"
     )),
   rule(
     WaitingActions,
     Effect.fnUntraced(function*(tx, { expect, key: [tuid, sequence], path, report, value }) {
       const action = `durable action ${sequence}`
-      if (!isRequestedBy(value.data, tuid)) report("orphan", `${action} does not belong to this server`)
+      if (!isRequestedBy(value.data, tuid)) {
+        report("orphan", `${action} is in this server's outbox, but does not belong to this server`)
+      }
       const hasHead = Heads.in(tx.prefix, path).has(tx, [tuid], "snapshot")
-      yield* expect(hasHead, "orphan", `${action} waits in an outbox without a head and will not run`)
+      yield* expect(
+        hasHead,
+        "orphan",
+        `${action} waits for an earlier action that is not in the outbox, so it will not run`
+      )
       const next = (yield* NextSequences.in(tx.prefix, path).get(tx, [tuid], "snapshot")) ?? Infinity
-      if (sequence >= next) report("counter", `${action} is not below the next sequence number, ${next}`)
+      if (sequence >= next) {
+        report(
+          "counter",
+          `${action} has a number that the outbox has not assigned yet (the next is ${next}), ` +
+            "so a new action may overwrite it or run before it"
+        )
+      }
     })
   ),
   // The job of a durable action is the head of its server's outbox until it ends.
@@ -71,10 +99,15 @@ export const OUTBOX_RULES = [
       if (owner === undefined || hasEnded(row.state)) return
       const job = `job ${printElement(id)} is a durable action`
       const tuid = unpackActionTuid((yield* readData(tx, getJobKeys(tx.prefix, type), id, row)).data)
-      if (tuid === undefined) return report("unreadable", `${job}, but does not identify its server`)
+      if (tuid === undefined) {
+        return report("unreadable", `${job}, but its data does not identify its server, so it cannot run`)
+      }
       const head = yield* Heads.in(tx.prefix, [owner.name]).get(tx, [tuid], "snapshot")
       if (head?.id !== id || head.tag !== owner.tag) {
-        report("orphan", `${job} of ${printElement(tuid)}, but not the outbox head`)
+        report(
+          "orphan",
+          `${job} of ${printElement(tuid)}, but is not first in that server's outbox, so it may run out of order`
+        )
       }
     }),
     ({ body, requester }) => requester === undefined ? 0 : sizeOf(body)

@@ -12,6 +12,7 @@ export const PROCESS_RULES = [
     expect(
       Records.in(tx.prefix, path).has(tx, [], "snapshot"),
       "orphan",
-      `process ${printElement(path[0])} has a commit marker but no record`
+      `process ${printElement(path[0])} is not registered, but has left a row that tracks its commits. ` +
+        "That row is never deleted, and holds no application data"
     ))
 ]

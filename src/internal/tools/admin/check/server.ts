@@ -116,7 +116,10 @@ export const checkServer = Effect.fnUntraced(function*(
   checkLock(snapshot)
   yield* checkState(tx, snapshot, storedUnder(keys.state), read.hasSkipped)
   if (rowsOf(History).length > 0 && header?.historyLength === undefined) {
-    findings.add("orphan", "the server has history entries, but no header that records a history")
+    findings.add(
+      "orphan",
+      "the server has a message history but no record that it keeps one, so the history may never be deleted"
+    )
   }
   checkIdempotencyRecords(snapshot)
   checkTimers(snapshot)
@@ -134,8 +137,12 @@ const checkLock = ({ findings, header, keys, rowsOf }: ServerSnapshot): void => 
   const key = header?.lock?.attempts === undefined ? undefined : keys.lockMessage(header.lock.token)
   const rows = rowsOf(LockedMessages)
   const current = rows.filter(({ rawKey }) => key !== undefined && inSubtree(rawKey, key))
-  if (current.length < rows.length) findings.add("orphan", "a message is stored for a lock that is not held")
-  if (key && current.length === 0) findings.add("missing", "the lock's message is missing and has been lost")
+  if (current.length < rows.length) {
+    findings.add("orphan", "a message is stored for a locked handler whose lock is not held, so it will not be handled")
+  }
+  if (key && current.length === 0) {
+    findings.add("missing", "the server is locked, but the message of its locked handler is lost")
+  }
 }
 
 /** More than the rows of any valid state have. */
@@ -163,11 +170,18 @@ const checkState = Effect.fnUntraced(
   function*(tx: Attempt, snapshot: ServerSnapshot, rows: ReadonlyArray<KeyValue>, isPartial: boolean) {
     const { findings, header, keys, rowsOf } = snapshot
     const hasHeader = rowsOf(Headers).length > 0
-    if (!hasHeader && rows.length > 0) findings.add("orphan", "the server has state rows but no header")
+    if (!hasHeader && rows.length > 0) {
+      findings.add(
+        "orphan",
+        "parts of a state are stored, but the server's main record is missing, so the state may be lost"
+      )
+    }
     if (header === undefined) return
     const isPacked = header.packedState !== undefined
-    if (isPacked && rows.length > 0) findings.add("orphan", "the server has state rows beside the state in its header")
-    if (!isPacked && rows.length === 0) return findings.add("missing", "the server has a header but no state")
+    if (isPacked && rows.length > 0) {
+      findings.add("orphan", "the server has a state and also parts of another state, which are not read")
+    }
+    if (!isPacked && rows.length === 0) return findings.add("missing", "the server exists, but its state is lost")
     const read = !isPacked && !isPartial ? measureState(rows, keys.state) : yield* loadResumably(tx, keys, header, {
       identity: [measureState],
       decode: (all) => Effect.succeed(measureState(all, keys.state)),
@@ -175,7 +189,7 @@ const checkState = Effect.fnUntraced(
     })
     if (Result.isFailure(read)) findings.add("unreadable", `the state cannot be decoded: ${read.failure}`)
     else if (read.success !== header.stateSize) {
-      findings.add("counter", `the header shows a state of ${header.stateSize} bytes, but found ${read.success}`)
+      findings.add("counter", `the state is recorded as ${header.stateSize} bytes, but has ${read.success}`)
     }
   }
 )
@@ -195,15 +209,21 @@ const checkIndexes = Effect.fnUntraced(function*(
     millis === undefined ? Effect.succeed(true) : hasKey(tx, alarmKey(keys.ref, millis)),
     expiryMillis === undefined ? Effect.succeed(true) : hasKey(tx, expiryKey(keys.ref, expiryMillis, EXPIRY_ALARM))
   ])
-  if (!isExpiryIndexed) findings.add("missing", "the server's expiry alarm is missing from its index")
+  if (!isExpiryIndexed) {
+    findings.add("missing", "the server's next clean-up is not scheduled, so its expired data may stay in the store")
+  }
   if (rowsOf(Headers).length > 0 && !isListed) {
-    findings.add("missing", "the server is missing from its definition's server list")
+    findings.add("missing", "the server is missing from its definition's list of servers, so listings omit it")
   }
   if (manifest?.hosted !== true) return
   const hasLockedMessage = header !== undefined && Header.countLockedMessages(header) > 0
   const hasMessages = rowsOf(QueueItems).length > 0 || hasLockedMessage
   if (hasMessages && !hasReadyMarker) {
-    findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
+    findings.add(
+      "missing",
+      "the server has messages but no ready marker (the entry by which hosts find them), " +
+        "so they wait until a host restores it"
+    )
   }
   if (hasReadyMarker) return
   // The earliest timer is in the agenda or in `Timers`, whose keys begin with the due time.
@@ -211,8 +231,15 @@ const checkIndexes = Effect.fnUntraced(function*(
   const hasTimers = due < Infinity
   const isAlarmInTime = millis !== undefined && millis <= due
   if (hasTimers && !isAlarmInTime) {
-    findings.add("missing", "the server has timers but no alarm for the earliest one")
+    findings.add(
+      "missing",
+      "the server is not scheduled to wake for its earliest timer, so that timer may fire late or never"
+    )
   } else if (!isAlarmIndexed) {
-    findings.add("missing", "the server's alarm is missing from the alarm index")
+    findings.add(
+      "missing",
+      "the server's next wake-up is missing from the list that hosts read, " +
+        "so its timers or retries may run late or never"
+    )
   }
 })

@@ -129,7 +129,10 @@ export const checkTables = Effect.fnUntraced(function*(
   page: for (const run of runs) {
     const { location } = run
     if (location === undefined) {
-      reporter(run.stored[0]!.key)("unknown", (key) => `unknown key ${key}`)
+      reporter(run.stored[0]!.key)(
+        "unknown",
+        (key) => `unknown key ${key}`
+      )
       continue
     }
     const [rows, after] = next !== undefined && run === runs.at(-1)

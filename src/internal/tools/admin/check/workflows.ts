@@ -26,7 +26,9 @@ const hasJob = (tx: Attempt, address: Layout.Address) => hasKey(tx, jobScopeOf(t
 const hasState = (tx: Attempt, { id, workflow }: Layout.Address) =>
   Layout.States.in(tx.prefix, [workflow]).has(tx, [id], "snapshot")
 
-const noOwner = (address: Layout.Address) => `${Layout.formatAddress(address)}: a row belongs to no execution`
+const noOwner = (address: Layout.Address) =>
+  `${Layout.formatAddress(address)}: data of this execution is stored, ` +
+  "but the execution does not exist and may be lost"
 
 const expectIndexed = (
   tx: Attempt,
@@ -42,7 +44,8 @@ const expectIndexed = (
     Layout.States.in(tx.prefix, [address.workflow]).read(tx, [address.id], "snapshot"),
     (row) => row !== undefined && (!row.value || hasEntry(row.value))
   )
-  const problem = `an entry of the ${index} does not match the state row`
+  const problem =
+    `the ${index} has an entry that does not match the execution, so the entry is outdated or the execution is lost`
   return expect(matches, "orphan", `${Layout.formatAddress(address)}: ${problem}`)
 }
 
@@ -55,21 +58,36 @@ export const WORKFLOW_RULES = [
       yield* expect(
         hasKey(tx, Layout.statusKey(tx, address, state)),
         "missing",
-        `${subject}: the status index has no entry`
+        `${subject}: the execution is missing from the list by status, so listings omit it`
       )
       for (const key of Layout.originRows(tx, address, state)) {
-        yield* expect(hasKey(tx, key), "missing", `${subject}: the index of keys or of starting servers has no entry`)
+        yield* expect(
+          hasKey(tx, key),
+          "missing",
+          `${subject}: the execution cannot be found by its idempotency key or by the server that started it`
+        )
       }
       if (state.status === "running" || Layout.isFinished(state)) {
-        yield* expect(hasJob(tx, address), "missing", `${subject}: the execution has no job`)
+        yield* expect(
+          hasJob(tx, address),
+          "missing",
+          `${subject}: the execution has lost the job that runs it and later deletes it, ` +
+            "so it neither continues nor expires"
+        )
       }
     })
   ),
-  rule(Layout.Statuses, (tx, row) => expectIndexed(tx, row, { workflow: row.path[0], id: row.key[2] }, "status index")),
-  rule(Layout.Keys, (tx, row) => expectIndexed(tx, row, { workflow: row.path[0], id: row.key[1] }, "index of keys")),
+  rule(
+    Layout.Statuses,
+    (tx, row) => expectIndexed(tx, row, { workflow: row.path[0], id: row.key[2] }, "list by status")
+  ),
+  rule(
+    Layout.Keys,
+    (tx, row) => expectIndexed(tx, row, { workflow: row.path[0], id: row.key[1] }, "list by idempotency key")
+  ),
   rule(
     Layout.StartedBy,
-    (tx, row) => expectIndexed(tx, row, { workflow: row.key[2], id: row.key[3] }, "index of starting servers")
+    (tx, row) => expectIndexed(tx, row, { workflow: row.key[2], id: row.key[3] }, "list by starting server")
   ),
   ...[Layout.Inbox, Layout.Parents, Layout.Results, Layout.Waits, Layout.FailingActivities].map((
     table: Layout.ExecutionTable
