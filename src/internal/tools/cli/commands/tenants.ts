@@ -117,7 +117,8 @@ const check = Command.make(
     else yield* writeLine(summary)
     if (problems > 0) {
       return yield* new CheckFailed({
-        message: `the check found ${plural(problems, "problem")}. See docs/operations/troubleshooting.md for repairs`
+        message: `the check found ${plural(problems, "problem")}. ` +
+          "For the meaning and repair of each KIND, see docs/operations/troubleshooting.md#the-store-may-be-corrupt"
       })
     }
     if (!options.json) yield* writeLine("no problems found")
