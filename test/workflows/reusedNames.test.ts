@@ -106,6 +106,20 @@ it.effect("a reused name stops the execution in its first run, until a deploy gi
     assert.deepStrictEqual(log.filter((line) => line !== "run"), ["debit", "second debit"])
   }).pipe(Effect.provide(Lenient)))
 
+for (const unsafe of [false, true]) {
+  it.effect(`an ${unsafe ? "unsafe" : "ordinary"} interrupt compensates a request whose answer the stop was awaiting`, () =>
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const send = Effect.sleep("2 seconds")
+      yield* deploy(concurrently(request(log, "stock", { send }), twice(charge)))
+      const id = yield* Flow.execute({ n: 1 }, { discard: true })
+      yield* TestClock.adjust("1 second")
+      yield* Tenant.transact(Admin.workflows.interrupt("Flow", id, { unsafe }))
+      assert.strictEqual((yield* detailAfterAMinute).status, "interrupted")
+      assert.strictEqual(log.at(-1), "undo stock")
+    }).pipe(Effect.provide(Lenient)))
+}
+
 const inCompensations: Record<string, Body> = {
   "two compensations": inOrder(book("car"), book("hotel"), Effect.fail("no")),
   "an activity and its compensation": inOrder(book("charge"), Effect.fail("no"))

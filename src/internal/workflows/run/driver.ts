@@ -122,6 +122,8 @@ class Driver {
   #isReportedBlocked = false
   /** Whether the next iteration begins with the delivery of the interrupt. */
   #isInterruptDue = false
+  /** Whether `#leave` has taken the end of a call. This run never delivers that event, so it must not go on. */
+  #hasSkippedEvents = false
   #iterations = 0
 
   constructor(run: Run, lease: Lease, watch: () => void) {
@@ -199,6 +201,8 @@ class Driver {
     if (run.reusedName !== undefined && this.#lease.state?.interrupt === "none") {
       return this.#stopForReuse(run.reusedName)
     }
+    // The interrupt has arrived while the run was stopping. The next run receives the results, and then compensates.
+    if (this.#hasSkippedEvents && this.#findInterrupt() !== undefined) return this.#leave(SHUTDOWN)
     if (run.isEnding) return Exit.isSuccess(run.functionExit!) ? this.#succeed() : this.#fail()
     if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })
     if (Replay.isBehind(run)) return progress === "spinning" ? this.#replaySpinning() : this.#replay(now)
@@ -478,6 +482,7 @@ class Driver {
    */
   #leave(outcome: Outcome): Next {
     const { calls, history, loop } = this.#run
+    this.#hasSkippedEvents ||= loop.nextEnded !== undefined
     const results = loop.takeEnded().filter(({ wait }) => !wait.isStaged)
     for (const ended of results) ended.wait.onRecord?.(ended)
     // Without results, code that does not fit stores nothing, not even the deadlines of its timers.
