@@ -4,6 +4,7 @@ import {
   callsOf,
   type Entry,
   has,
+  hasFinalRefusal,
   historyOf,
   HOUR,
   isCall,
@@ -45,7 +46,7 @@ const rulesOfSend = (call: Call, { before, isCalm }: Context): Rules => ({
   "was sent after its compensation had begun": has(before, "find", "undo"),
   "was sent again after NoAnswer, without force": has(since(before, "force"), "noAnswer"),
   "was sent again after a final refusal": has(since(before, "force", "retry"), "refusal") ||
-    (isCalm && isRefusedAtOnce(openSends(before))),
+    (isCalm && hasFinalRefusal(before)),
   "was sent again after more than twelve hours": isTooLate(call, openSends(before))
 })
 
@@ -84,14 +85,14 @@ const rulesOfCall = (call: Call, context: Context): Rules => {
 const rulesOfReport = ({ kind, message }: Report, { before, isCalm, request }: Context): Rules => {
   const sends = openSends(before)
   if (kind === "refusal") {
-    return { "has ended with a refusal that proves nothing": sends.length > 0 && !isRefusedAtOnce(sends) }
+    return { "has ended with a refusal that proves nothing": sends.length > 0 && !hasFinalRefusal(before) }
   }
   if (kind !== "noAnswer" || !isCalm || sends.length === 0) return {}
   const { millis = 0, times = 1 } = request!.retry ?? {}
   const lastMessage = (MESSAGES as Record<string, string>)[sends.at(-1)!.answer] ?? ""
   const endsWithSchedule = times * millis < REPEAT_LIMIT_MILLIS
   return {
-    "has ended with NoAnswer despite an answer": isRefusedAtOnce(sends) || sends.at(-1)!.end === "answered",
+    "has ended with NoAnswer despite an answer": hasFinalRefusal(before) || sends.at(-1)!.end === "answered",
     "has ended with NoAnswer before the end of its schedule": endsWithSchedule && sends.length <= times,
     "has ended with NoAnswer, but without the last failure's message": !message!.includes(lastMessage)
   }

@@ -54,18 +54,28 @@ export const historyOf = (journal: Entries, execution: string, name: string): En
 export const isRefusedAtOnce = (sends: ReadonlyArray<Call>): boolean =>
   sends.length === 1 && sends[0]!.answer === "declined" && sends[0]!.end === "failed"
 
-/** Returns the sends of a node that still count. A forced retry starts afresh, and so does any retry after a final refusal. */
-export const openSends = (history: Entries): ReadonlyArray<Call> => {
+/**
+ * Returns the sends of a node that still count. A forced retry starts afresh, and so does any retry after a final refusal.
+ * A refusal is final only if no other send may have arrived, not even one that a forced retry has discarded.
+ */
+const followSends = (history: Entries) => {
   let sends: Array<Call> = []
+  let hasDiscardedUnanswered = false
+  const isRefused = () => !hasDiscardedUnanswered && isRefusedAtOnce(sends)
   for (const entry of history) {
-    if (entry.kind === "force" || (entry.kind === "retry" && isRefusedAtOnce(sends))) sends = []
+    if (entry.kind === "force") hasDiscardedUnanswered ||= sends.length > 0 && !isRefused()
+    if (entry.kind === "force" || (entry.kind === "retry" && isRefused())) sends = []
     else if (entry.kind === "send") sends.push(entry)
   }
-  return sends
+  return { sends, isRefused: isRefused() }
 }
+
+export const openSends = (history: Entries): ReadonlyArray<Call> => followSends(history).sends
+
+export const hasFinalRefusal = (history: Entries): boolean => followSends(history).isRefused
 
 /** Whether a request was sent, and the engine can know neither its result nor that it was refused. */
 export const isUnanswered = (history: Entries): boolean => {
-  const sends = openSends(history)
-  return sends.length > 0 && !isRefusedAtOnce(sends) && sends.every(({ end }) => end !== "answered")
+  const { isRefused, sends } = followSends(history)
+  return sends.length > 0 && !isRefused && sends.every(({ end }) => end !== "answered")
 }
