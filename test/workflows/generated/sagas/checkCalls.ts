@@ -91,9 +91,11 @@ const rulesOfReport = ({ kind, message }: Report, { before, isCalm, request }: C
   const { millis = 0, times = 1 } = request!.retry ?? {}
   const lastMessage = (MESSAGES as Record<string, string>)[sends.at(-1)!.answer] ?? ""
   const endsWithSchedule = times * millis < REPEAT_LIMIT_MILLIS
+  // A retry from a parallel step keeps the attempts before that step, and they still count for the schedule.
+  const attempts = callsOf(before, "send").length
   return {
     "has ended with NoAnswer despite an answer": hasFinalRefusal(before) || sends.at(-1)!.end === "answered",
-    "has ended with NoAnswer before the end of its schedule": endsWithSchedule && sends.length <= times,
+    "has ended with NoAnswer before the end of its schedule": endsWithSchedule && attempts <= times,
     "has ended with NoAnswer, but without the last failure's message": !message!.includes(lastMessage)
   }
 }

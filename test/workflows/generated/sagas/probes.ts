@@ -56,14 +56,16 @@ export const probeRetryAll = Effect.fnUntraced(function*(journal: Journal, faile
 
 /**
  * `execution` must be suspended, and no problem. Two failures need not be problems yet: one that `Activity.retry` handles,
- * and a `PermanentFailure` while the remaining compensations run.
+ * and a `PermanentFailure` while the remaining compensations run. The saga's own unsafe interrupt may also have given the
+ * compensation up. `check.ts` then requires a warning.
  */
 export const findHiddenFailure = (
-  { root }: Saga,
+  { cancel, root }: Saga,
   journal: Journal,
   givenUp: ReadonlySet<string>,
   { execution }: End
 ) => {
+  if (cancel?.isUnsafe === true && execution === "a") return []
   const last = journal.filter(isCall).findLast((call) => call.execution === execution)
   const isHidden = last !== undefined && last.kind !== "send" && last.end === "failed" && last.answer !== "declined" &&
     !givenUp.has(`${execution} ${last.name}`) &&

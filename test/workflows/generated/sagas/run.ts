@@ -1,6 +1,7 @@
 /** Runs the orders of a generated saga with its faults and its operator, and checks everything once all have ended. */
 import { Array, Effect, Exit, Layer, Logger, Option, References, Stream } from "effect"
 import { Admin, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+import { idle } from "../../../support/idle.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
 import { type End, findViolations, hasEnded } from "./check.ts"
 import { HOUR, isCall, type Journal } from "./journal.ts"
@@ -71,7 +72,8 @@ const patrol = Effect.fnUntraced(function*(desk: Desk) {
     const latest = provider.ledger.length + provider.undos.length + ends.filter(hasEnded).length
     jumpMillis = latest === progress ? Math.min(3 * jumpMillis + 5_000, MAX_JUMP_MILLIS) : 0
     progress = latest
-    if (isIdle(yield* Effect.delay(readEnds, PATROL_MILLIS), journal)) yield* skip(jumpMillis)
+    // A run that has just woken up may be about to call the provider, and the clock must not jump during that call.
+    if (isIdle(yield* Effect.tap(Effect.delay(readEnds, PATROL_MILLIS), idle), journal)) yield* skip(jumpMillis)
   }
 })
 
