@@ -114,5 +114,6 @@ export const startWorkers = Effect.fnUntraced(function*(saga: Saga, provider: Pr
     const phases = [Effect.delay(setFault(true), fault.fromMillis), Effect.delay(setFault(false), fault.millis)]
     yield* Effect.forkScoped(Effect.all(phases))
   }
-  return state
+  // The holder of this permit knows that no process is being replaced.
+  return { state, oneAtATime }
 })

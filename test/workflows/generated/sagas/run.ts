@@ -1,5 +1,5 @@
 /** Runs the orders of a generated saga with its faults and its operator, and checks everything once all have ended. */
-import { Array, Effect, Exit, Layer, Logger, Option, References, Stream } from "effect"
+import { Array, Effect, Exit, Layer, Logger, Option, References, type Semaphore, Stream } from "effect"
 import { Admin, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
@@ -60,7 +60,7 @@ const inspect = Effect.fnUntraced(function*(desk: Desk, ends: ReadonlyArray<End>
 })
 
 /** Lets the operator work until all executions have ended and all calls have arrived. */
-const patrol = Effect.fnUntraced(function*(desk: Desk) {
+const patrol = Effect.fnUntraced(function*(desk: Desk, oneAtATime: Semaphore.Semaphore) {
   const { journal, provider, violations } = desk
   const probed = new Set<string>()
   let [jumpMillis, progress] = [0, 0]
@@ -72,8 +72,11 @@ const patrol = Effect.fnUntraced(function*(desk: Desk) {
     const latest = provider.ledger.length + provider.undos.length + ends.filter(hasEnded).length
     jumpMillis = latest === progress ? Math.min(3 * jumpMillis + 5_000, MAX_JUMP_MILLIS) : 0
     progress = latest
-    // A run that has just woken up may be about to call the provider, and the clock must not jump during that call.
-    if (isIdle(yield* Effect.tap(Effect.delay(readEnds, PATROL_MILLIS), idle), journal)) yield* skip(jumpMillis)
+    yield* Effect.sleep(PATROL_MILLIS)
+    // A process that starts, or a run that wakes up, may be about to call the provider. The clock must not jump in that call.
+    yield* oneAtATime.withPermit(
+      Effect.flatMap(Effect.tap(readEnds, idle), (ends) => isIdle(ends, journal) ? skip(jumpMillis) : Effect.void)
+    )
   }
 })
 
@@ -84,9 +87,9 @@ const runOrders = Effect.fnUntraced(function*(saga: Saga, logs: ReadonlyArray<st
     yield* Tenant.transact(DgenWorkflow.startTx(Order, { name }, { delay }))
   }
   if (saga.cancel?.number === 0) yield* cancelFirst(saga)
-  const workers = yield* startWorkers(saga, provider, journal)
+  const { oneAtATime, state: workers } = yield* startWorkers(saga, provider, journal)
   const desk: Desk = { saga, provider, journal, givenUp: new Set(), violations: [], crashedAt: () => workers.crashedAt }
-  yield* patrol(desk)
+  yield* patrol(desk, oneAtATime)
   const ends = yield* readEnds
   const result = { commits: workers.commit, ends, journal, logs }
   if (desk.violations.length > 0) return { ...result, violations: desk.violations }
