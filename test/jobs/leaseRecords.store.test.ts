@@ -129,14 +129,16 @@ jobsSuite("lease records", ({ live }) => {
       const work = makeWork({ maxRunningPerConcurrencyKey: 1, leaseTimeout: "1 hour" })
       yield* Effect.all([addJobs(work, "held", 2), acceptNow(work), acceptNow(work)])
       yield* Effect.all([addJobs(work, ["ready", NO_KEY]), addJobs(work, "later", 1, { delay: "1 hour" })])
-      for (const table of ["ready", "due", "hold"]) yield* assertFound(["next", table], /has no ready marker/)
-      yield* assertFound(["next", "hold-end"], /is not indexed/)
+      for (const table of ["ready", "due", "hold"]) {
+        yield* assertFound(["next", table], /is pending but not marked for workers/)
+      }
+      yield* assertFound(["next", "hold-end"], /is held but not listed as held/)
       yield* assertFound(
         ["concurrency", "held"],
         /"held" has 1 running jobs, but its counter shows 2/,
         Counters.encode(2)
       )
-      yield* assertFound(["concurrency", "held"], /1 running jobs, but no counter/)
+      yield* assertFound(["concurrency", "held"], /1 running jobs but no counter/)
     })
   )
 
@@ -145,7 +147,7 @@ jobsSuite("lease records", ({ live }) => {
     Effect.gen(function*() {
       // A heartbeat would repair the rows.
       yield* Effect.andThen(transact(Work.setLeaseTimeout("1 hour")), claimTogether(2))
-      yield* assertFound(["lease"], /is running without a lease record/)
+      yield* assertFound(["lease"], /is running without a stored lease/)
       yield* assertFound(["heartbeat"], /has no heartbeat/)
     })
   )
