@@ -6,7 +6,18 @@ import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { Activity, DurableClock, Workflow } from "effect/workflow"
 import { openLayer } from "../jobs/support.ts"
-import { awaitGate, Child, concurrently, detailOf, Flow, inOrder, note, request, storedSleep } from "./observe.ts"
+import {
+  awaitGate,
+  Child,
+  concurrently,
+  detailOf,
+  Flow,
+  inOrder,
+  note,
+  request,
+  storedSleep,
+  undoable
+} from "./observe.ts"
 import { type Body, checkWorkflows, defectOf, openGate, step, UNCACHED } from "./support.ts"
 
 /** Runs an execution to its end, with a replay after every suspension. */
@@ -106,18 +117,33 @@ it.effect("a reused name stops the execution in its first run, until a deploy gi
     assert.deepStrictEqual(log.filter((line) => line !== "run"), ["debit", "second debit"])
   }).pipe(Effect.provide(Lenient)))
 
-for (const unsafe of [false, true]) {
-  it.effect(`an ${unsafe ? "unsafe" : "ordinary"} interrupt compensates a request whose answer the stop was awaiting`, () =>
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const send = Effect.sleep("2 seconds")
-      yield* deploy(concurrently(request(log, "stock", { send }), twice(charge)))
-      const id = yield* Flow.execute({ n: 1 }, { discard: true })
-      yield* TestClock.adjust("1 second")
-      yield* Tenant.transact(Admin.workflows.interrupt("Flow", id, { unsafe }))
-      assert.strictEqual((yield* detailAfterAMinute).status, "interrupted")
-      assert.strictEqual(log.at(-1), "undo stock")
-    }).pipe(Effect.provide(Lenient)))
+const slowWork: Record<string, (log: Array<string>) => Body> = {
+  "a request": (log) => request(log, "pay", { send: Effect.sleep("2 seconds") }),
+  "an activity": (log) => undoable(log, "pay", Effect.sleep("2 seconds"))
+}
+
+/** Each of these stops the execution while `work` is in progress. */
+const stops: Record<string, (work: Body) => Body> = {
+  "a reused name": (work) => concurrently(work, twice(charge)),
+  "a result that cannot be stored": (work) =>
+    inOrder(Effect.as(Effect.forkDetach(work), ""), charge, Effect.succeed(5 as never))
+}
+
+for (const [reason, stopDuring] of Object.entries(stops)) {
+  for (const [kind, makeWork] of Object.entries(slowWork)) {
+    for (const [moment, delay] of [["during", "1 second"], ["after", "30 seconds"]] as const) {
+      it.effect(`an interrupt ${moment} the stop for ${reason} compensates ${kind} that has ended meanwhile`, () =>
+        Effect.gen(function*() {
+          const log: Array<string> = []
+          yield* Effect.andThen(deploy(stopDuring(makeWork(log))), DgenTest.awaitIdle())
+          const id = yield* Flow.execute({ n: 1 }, { discard: true })
+          yield* TestClock.adjust(delay)
+          yield* Tenant.transact(Admin.workflows.interrupt("Flow", id))
+          assert.strictEqual((yield* detailAfterAMinute).status, "interrupted")
+          assert.deepStrictEqual(log, ["pay", "undo pay"])
+        }).pipe(Effect.provide(Lenient)))
+    }
+  }
 }
 
 const inCompensations: Record<string, Body> = {

@@ -20,7 +20,7 @@
  * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
  * 4. Events are held back while the function does asynchronous work, because it is not yet where it will receive them.
  * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
- *    delivery, the function starts no call. A failure reaches them before the compensations begin, and no event is
+ *    delivery, the function starts no new call. A failure reaches them before the compensations begin, and no event is
  *    delivered in between.
  * 6. Every signal changes a counter in the store, the _signal key_. A run watches it only while it sleeps with a wait,
  *    so a run of only activities costs no watch.
@@ -122,8 +122,8 @@ class Driver {
   #isReportedBlocked = false
   /** Whether the next iteration begins with the delivery of the interrupt. */
   #isInterruptDue = false
-  /** Whether `#leave` has taken the end of a call. This run never delivers that event, so it must not go on. */
-  #hasSkippedEvents = false
+  /** Set once `#leave` has taken the end of a call. This run never delivers that event, so it must not go on. */
+  #leaving: { readonly outcome: Outcome; readonly interrupt: string | undefined } | undefined
   #iterations = 0
 
   constructor(run: Run, lease: Lease, watch: () => void) {
@@ -195,14 +195,16 @@ class Driver {
       return { _tag: "Complete", exit: Exit.die(new Layout.ExecutionError(run.address, run.strictFailure)) }
     }
     if (loop.fibers.hasAwaitedPromise && !run.owner.hasWarned) return this.#warnOfPromise()
+    if (this.#leaving !== undefined) {
+      // A new interrupt can remove the reason for a stop. The next run then receives the results, and compensates.
+      return this.#leave(this.#leaving.interrupt === this.#lease.state?.interrupt ? this.#leaving.outcome : SHUTDOWN)
+    }
     const { exit, now } = run
     if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
     // After an interrupt, the call that has reused a name waits until the interrupt ends it, so the execution compensates.
     if (run.reusedName !== undefined && this.#lease.state?.interrupt === "none") {
       return this.#stopForReuse(run.reusedName)
     }
-    // The interrupt has arrived while the run was stopping. The next run receives the results, and then compensates.
-    if (this.#hasSkippedEvents && this.#findInterrupt() !== undefined) return this.#leave(SHUTDOWN)
     if (run.isEnding) return Exit.isSuccess(run.functionExit!) ? this.#succeed() : this.#fail()
     if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })
     if (Replay.isBehind(run)) return progress === "spinning" ? this.#replaySpinning() : this.#replay(now)
@@ -316,7 +318,16 @@ class Driver {
     // A call that is not `isOrdered` was made inside an activity, which is in progress even before that call starts.
     const hasActivities = calls.isInProgress || [...loop.unstarted].some(({ isOrdered }) => !isOrdered)
     const awaitsAsyncWork = loop.fibers.isBusy && this.#isPatient(now)
-    return (isUnsafe || !hasActivities) && !awaitsAsyncWork
+    const hasResults = [...loop.unstarted].some((wait) => this.#hasResult(wait))
+    return (isUnsafe || !hasActivities) && !awaitsAsyncWork && !hasResults
+  }
+
+  /**
+   * Whether `#leave` has stored the result of a call in an earlier run, so that starting the call only delivers it. The
+   * function must receive that result before an interrupt, or `withCompensation` would not undo the call.
+   */
+  #hasResult({ generation, isStaged, key }: Wait): boolean {
+    return generation === 0 && !isStaged && this.#run.history.entries.has(key)
   }
 
   /** Sleeps until there is work, or returns the outcome of a run that has none. */
@@ -377,7 +388,7 @@ class Driver {
     const { loop, owner } = this.#run
     if (owner.isStopping() || loop.unstarted.size === 0) return []
     const isBarred = this.#holdsCalls(now) || this.#findInterrupt() !== undefined
-    return [...loop.unstarted].filter(({ isOrdered }) => !isOrdered || !isBarred)
+    return [...loop.unstarted].filter((wait) => !wait.isOrdered || !isBarred || this.#hasResult(wait))
   }
 
   /** Starts calls once the events that have led to them are durable. Returns `undefined` if no call may start. */
@@ -482,7 +493,7 @@ class Driver {
    */
   #leave(outcome: Outcome): Next {
     const { calls, history, loop } = this.#run
-    this.#hasSkippedEvents ||= loop.nextEnded !== undefined
+    if (loop.nextEnded !== undefined) this.#leaving ??= { outcome, interrupt: this.#lease.state?.interrupt }
     const results = loop.takeEnded().filter(({ wait }) => !wait.isStaged)
     for (const ended of results) ended.wait.onRecord?.(ended)
     // Without results, code that does not fit stores nothing, not even the deadlines of its timers.
