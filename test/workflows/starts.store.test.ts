@@ -1,6 +1,6 @@
 /** Tests eager starts, what executions cost, and the work that follows an execution's function. */
 import { assert } from "@effect/vitest"
-import { Effect, Fiber, Latch, Layer, Option, Schema } from "effect"
+import { Duration, Effect, Fiber, Latch, Layer, Option, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { setFlagsFromString } from "node:v8"
@@ -13,6 +13,7 @@ import { define, Gate, openGate, startProcess, step, untilResult, workflowSuite 
 
 const Flow = define("Flow")
 const Child = define("Child")
+const Parent = define("Parent")
 const JOB_TYPE = ["effect-dgen/workflow", "Flow"]
 const SHORT = { leaseTimeout: outlastingStore(400), shutdownGrace: "100 millis" } as const
 
@@ -42,6 +43,21 @@ workflowSuite("starts", (test) => {
       for (const n of range(0, 20)) assert.strictEqual(yield* run(Flow.execute({ n })), "abc")
       // The rest is for the worker's background loops.
       assert.isBelow(store.transactions - before, 20 * 5 + 15)
+    })
+  )
+
+  test(
+    "children that start in one transaction all keep their leases during a long activity",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const children = Effect.forEach([0, 1], (n) => Flow.execute({ n }), { concurrency: "unbounded" })
+      const workers = Layer.merge(
+        oneStep(log, "charge", () => Effect.sleep(3 * Duration.toMillis(SHORT.leaseTimeout))),
+        Parent.toLayer(() => Effect.as(children, ""))
+      )
+      const { run } = yield* startProcess(workers, SHORT)
+      yield* run(Effect.andThen(warmUp, Parent.execute({ n: 0 })))
+      assert.deepStrictEqual(log, ["charge", "charge"])
     })
   )
 

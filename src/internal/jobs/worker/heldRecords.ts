@@ -36,10 +36,13 @@ export interface HeldRecord<J extends HeldJob> {
   readonly jobs: Set<J>
 }
 
-/** Identifies the record of a job's run within a worker. */
+/**
+ * Identifies the record of a job's run within a worker. A token alone does not, because the jobs that one transaction
+ * starts without a claim all have the same token.
+ */
 export const recordKeyOf = ({ job, token }: HeldJob): string => {
   const [kind, name] = leaseNameOf(job.id, token)
-  return Bytes.toLatin1(kind === "job" ? token : name as Uint8Array)
+  return kind === "job" ? Bytes.toLatin1(token) + elementToMapKey(job.id) : Bytes.toLatin1(name as Uint8Array)
 }
 
 /** Returns the keys that the transactions below read. */
