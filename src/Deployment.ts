@@ -11,7 +11,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type { BackendError } from "./BackendError.ts"
-import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { formatArgument } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Rules from "./internal/base/options/options.ts"
 import { CurrentWorkClass } from "./internal/base/scheduling/workClass.ts"
@@ -108,7 +108,7 @@ export const check = <A, E, R>(
     const settings = Rules.parseExact(RULES, options)
     if (Result.isFailure(settings)) return yield* new InvalidOption(settings.failure)
     if (!Layer.isLayer(layer as unknown)) {
-      return yield* new InvalidLayer({ message: `Deployment.check takes a layer, not ${formatValue(layer)}` })
+      return yield* new InvalidLayer({ message: `Deployment.check takes a layer, not ${formatArgument(layer)}` })
     }
     const dryRun = yield* buildDryRun(layer)
     const onProgress = yield* guardProgress(settings.success.onProgress)

@@ -15,7 +15,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { type BackendError, InvalidArgument } from "./BackendError.ts"
 import { formatThrownMessage } from "./internal/base/diagnostics/formatError.ts"
-import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { findUnknownOption } from "./internal/base/options/unknownOptions.ts"
@@ -112,7 +112,7 @@ const failInvalidArgument = (tx: Attempt, problem: string, operation = ""): Effe
 const validateLimit = (limit: unknown): string | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= MAX_LIMIT
     ? undefined
-    : `limit must be an integer from 1 to ${MAX_LIMIT}, not ${formatValue(limit)}`
+    : `limit must be an integer from 1 to ${MAX_LIMIT}, not ${formatArgument(limit)}`
 
 /**
  * Returns the number of items in the queue, including a message that holds the server's lock while it is handled. This
@@ -196,7 +196,7 @@ const validatePeekOptions = (
 ) =>
   cursor === undefined || (typeof cursor === "string" && DeadLetters.isId(keys, cursor))
     ? validateLimit(limit)
-    : `cursor must come from an earlier page, not ${formatValue(cursor).slice(0, MAX_ARGUMENT_CHARACTERS)}`
+    : `cursor must come from an earlier page, not ${formatArgument(cursor).slice(0, MAX_ARGUMENT_CHARACTERS)}`
 
 const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPayload): DeadLetter => {
   const envelope = Envelopes.tryDecode(row.message)

@@ -34,7 +34,7 @@ import {
 } from "./internal/backend/postgres/settings.ts"
 import { ownerScript } from "./internal/backend/postgres/sql/schema.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
-import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { formatArgument } from "./internal/base/diagnostics/formatValue.ts"
 import { withCleanContext } from "./internal/base/platform/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
@@ -328,6 +328,6 @@ export const transactWith = <A, E>(
       : Effect.fail(
         backendError(
           "InvalidArgument",
-          `PostgresBackend.transactWith: a transaction must be an Effect, not ${formatValue(effect)}`
+          `PostgresBackend.transactWith: a transaction must be an Effect, not ${formatArgument(effect)}`
         )
       ))

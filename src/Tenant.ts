@@ -19,7 +19,7 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
-import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
+import { formatArgument } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Options from "./internal/base/options/options.ts"
 import { Probe } from "./internal/store/processes/processTables.ts"
@@ -184,7 +184,7 @@ export const transact = <A, E>(
   Effect.withFiber((fiber) => {
     const tenant = Context.getUnsafe(fiber.context, CurrentTenant)
     if (!Effect.isEffect(effect)) {
-      return failInvalid(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
+      return failInvalid(`Tenant.transact: a transaction must be an Effect, not ${formatArgument(effect)}`)
     }
     return fiber.getRef(OperationGuard)?.("Tenant.transact", transact(effect)) ??
       transactIn(fiber, tenant, effect, { runsUserCode: true, hasFixedSize: true, isRequest: true })

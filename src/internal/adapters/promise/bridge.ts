@@ -26,7 +26,7 @@ import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
 import * as Stream from "effect/Stream"
 import { AsyncLocalStorage } from "node:async_hooks"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
@@ -51,7 +51,7 @@ export class Interrupted extends Schema.TaggedError<Interrupted>("effect-dgen/pr
 /** Returns the signal among an operation's options. Throws if it is invalid or aborted. */
 export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
   const invalid = (option: string, expected: string, value: unknown) =>
-    new InvalidOption({ option, problem: `must be ${expected}, not ${formatValue(value)}` })
+    new InvalidOption({ option, problem: `must be ${expected}, not ${formatArgument(value)}` })
   if (options instanceof AbortSignal) {
     throw new InvalidOption({ option: "signal", problem: "must be given as { signal }" })
   }

@@ -20,7 +20,7 @@ import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
 import type * as Jobs from "../../../Jobs.ts"
 import * as Tenant from "../../../Tenant.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
@@ -42,7 +42,7 @@ interface HostedDefinition extends HasServerTypes<unknown, Erased.Messages> {
 }
 
 export const check = (isValid: boolean, operation: string, expected: string, value: unknown): void => {
-  if (!isValid) throw new TypeError(`DgenPromise.${operation} needs ${expected}, not ${formatValue(value)}`)
+  if (!isValid) throw new TypeError(`DgenPromise.${operation} needs ${expected}, not ${formatArgument(value)}`)
 }
 
 /** Fails for any option but `signal` and `names`. It serves members whose Effect version does not check options. */

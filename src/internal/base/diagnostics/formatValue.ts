@@ -48,7 +48,7 @@ export const hasCustomToString = (value: object): boolean =>
 export const formatValue = (value: unknown): string =>
   typeof value === "string" ? sanitizeText(value) : sanitizeText(new ValueFormatter().format(value, 0), MAX_CHARS)
 
-/** Formats a rejected argument. A string that would read as a number or a boolean, as from the environment, is quoted. */
+/** Formats a rejected argument. It quotes a string that is empty, or would read as a number or a boolean. */
 export const formatArgument = (value: unknown): string =>
   typeof value === "string" && (!Number.isNaN(Number(value)) || value === "true" || value === "false")
     ? `"${formatValue(value)}"`

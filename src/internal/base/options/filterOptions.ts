@@ -2,7 +2,7 @@
  * Validates the filter options of operations that delete. Unknown options are rejected, because ignoring one would
  * widen the selection.
  */
-import { formatValue } from "../diagnostics/formatValue.ts"
+import { formatArgument } from "../diagnostics/formatValue.ts"
 import { isPlainObject } from "../platform/realms.ts"
 import { findUnknownOption, type OptionPlaces } from "./unknownOptions.ts"
 
@@ -16,7 +16,7 @@ export const validateFilterOptions = (
   places?: OptionPlaces
 ): { readonly option: string; readonly problem: string } | undefined => {
   if (!isPlainObject(options)) {
-    return { option: "options", problem: `must be a plain object, not ${formatValue(options)}` }
+    return { option: "options", problem: `must be a plain object, not ${formatArgument(options)}` }
   }
   return findUnknownOption(options, allowedNames, places)
 }

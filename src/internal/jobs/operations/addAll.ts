@@ -5,7 +5,7 @@ import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { oneAtATime } from "../../store/transaction/attempt/oneAtATime.ts"
 import {
@@ -77,7 +77,9 @@ export const addAll = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ReadonlyArray<AddResult>, AddError, Transaction> {
   const defaults = defaultsInput === undefined ? undefined : yield* requireOptions(model, ADD_OPTIONS, defaultsInput)
   const expected = "must be an iterable of { id, data }"
-  if (!Predicate.isIterable(input)) return yield* invalidOption(model, "jobs", `${expected}, not ${formatValue(input)}`)
+  if (!Predicate.isIterable(input)) {
+    return yield* invalidOption(model, "jobs", `${expected}, not ${formatArgument(input)}`)
+  }
   const items = toArray(input)
   for (const [index, item] of items.entries()) {
     if (Predicate.isObject(item)) yield* requireOptions(model, JOB_FIELDS, item)

@@ -4,7 +4,7 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue } from "../../base/diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
 import { durationToMillis } from "../../base/options/timeInput.ts"
 import { resemblesOptions } from "../../base/options/unknownOptions.ts"
@@ -48,7 +48,11 @@ const checkCallTimeout = (
   const millis = durationToMillis(timeout)
   return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
     ? Effect.succeed(millis)
-    : invalidOption(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
+    : invalidOption(
+      server,
+      "timeout",
+      `must be a positive duration of at most 24 hours, not ${formatArgument(timeout)}`
+    )
 }
 
 /** Converts a call of the runtime to a public one, which takes options. */

@@ -8,7 +8,7 @@ import * as Result from "effect/Result"
 import * as Stream from "effect/Stream"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../../base/diagnostics/mistakes.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -134,7 +134,7 @@ export const makeQueryMethods = (
     )
   const statesTx = Effect.fnUntraced(function*(tuids: unknown, operation: string) {
     if (!Array.isArray(tuids)) {
-      const problem = `statesTx takes an array of tuids, not ${formatValue(tuids)}`
+      const problem = `statesTx takes an array of tuids, not ${formatArgument(tuids)}`
       return yield* Effect.die(new InvalidTuid({ server: definition.name, problem }))
     }
     const stored = Result.all(Array.from(tuids, (tuid) => encodeTuid(definition, tuid)))

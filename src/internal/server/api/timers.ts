@@ -7,7 +7,7 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { readAllPages } from "../../base/encoding/page.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
@@ -74,7 +74,7 @@ export const splitCastArguments = (
 export const cancelTimerTx = ({ server, tx }: ServerAccess, id: unknown): Effect.Effect<boolean, InvalidOption> =>
   isTimerId(id)
     ? cancelTimer(tx, server.keys, id)
-    : invalidOption(server.definition.name, "id", `must be a timer's id, not ${formatValue(id)}`)
+    : invalidOption(server.definition.name, "id", `must be a timer's id, not ${formatArgument(id)}`)
 
 const toPeriod = (recurrence: TimerRecurrence) =>
   "every" in recurrence ? Duration.millis(recurrence.every) : { cron: recurrence.cron, timeZone: recurrence.timeZone }

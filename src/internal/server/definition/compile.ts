@@ -5,7 +5,7 @@
 import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import * as Options from "../../base/options/options.ts"
 import { throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
 import { compileEvents } from "./events.ts"
@@ -32,7 +32,7 @@ const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)
 export const toPayloadSchema = (label: string, payload: PayloadInput): PureSchema | undefined => {
   if (payload === undefined || isSchema(payload)) return payload
   if (!Predicate.isObject(payload) || !Object.values(payload).every(isSchema)) {
-    throw new TypeError(`${label} must be a schema, or an object of schemas, not ${formatValue(payload)}`)
+    throw new TypeError(`${label} must be a schema, or an object of schemas, not ${formatArgument(payload)}`)
   }
   return Schema.Struct(payload) as unknown as PureSchema
 }
@@ -64,7 +64,7 @@ const MAX_NAME_BYTES = 256
 /** Returns the reason why `name` is not a valid definition name, or `undefined` if it is valid. */
 export const validateDefinitionName = (name: unknown): string | undefined => {
   if (typeof name !== "string" || name === "" || !name.isWellFormed()) {
-    return `must be a non-empty string, not ${formatValue(name)}`
+    return `must be a non-empty string, not ${formatArgument(name)}`
   }
   // The tuple encoding escapes NUL as two bytes.
   const bytes = utf8Length(name.replaceAll("\0", "00"))
@@ -113,7 +113,7 @@ const checkProtocol = (label: string, name: unknown, options: { readonly message
   if (!Predicate.isObject(options)) throw new TypeError(`${name}: the definition must be an object`)
   const { messages } = options
   if (!Predicate.isObject(messages)) {
-    throw new TypeError(`${name}: messages must be an object, not ${formatValue(messages)}`)
+    throw new TypeError(`${name}: messages must be an object, not ${formatArgument(messages)}`)
   }
   for (const [tag, definition] of Object.entries(messages)) {
     if (!Predicate.hasProperty(definition, MessageTypeId)) {
@@ -164,7 +164,7 @@ export const compileDefinition = (name: string, options: {
   throwIfUnknownOption(name, options, [...OTHER_OPTIONS, ...Options.namesOf(RULES)], RUN_OPTION_PLACES)
   const { actions: declared, ...limits } = parseOrThrow(name, RULES, options)
   const { previousVersions, schema: state } = splitVersions(options.state)
-  if (!isSchema(state)) throw new TypeError(`${name}: the state must be a schema, not ${formatValue(state)}`)
+  if (!isSchema(state)) throw new TypeError(`${name}: the state must be a schema, not ${formatArgument(state)}`)
   const messages = Object.entries(options.messages).map(([tag, message]) => toMessageModel(tag, message))
   const actions = Object.entries(declared as Actions).map(([tag, action]) => compileAction(name, tag, action))
   return {
@@ -196,7 +196,7 @@ const compileAction = (name: string, tag: string, action: Actions[string]): Mode
   const durable = getDurableOptions(action)
   if (durable !== undefined && !isDurableTag(tag)) {
     const expected = `a string of 1 to ${MAX_DURABLE_TAG_BYTES} bytes`
-    throw new TypeError(`${name}: the tag of a durable action must be ${expected}, not ${formatValue(tag)}`)
+    throw new TypeError(`${name}: the tag of a durable action must be ${expected}, not ${formatArgument(tag)}`)
   }
   const payload = durable === undefined ? action as PayloadInput : (action as Durable<PayloadInput>).payload
   return { tag, payload: toPayloadSchema(`${name}: the payload of the action "${tag}"`, payload), durable }

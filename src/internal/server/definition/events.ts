@@ -5,7 +5,7 @@ import * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import * as Options from "../../base/options/options.ts"
 import type * as Errors from "./errors/errors.ts"
@@ -160,7 +160,7 @@ export const compileEvents = (name: string, options: object): EventLogDefinition
     throw new TypeError(`${name}: eventRetention requires the option events, the schema of the events`)
   }
   if (!isStateVersions(events) && !Schema.isSchema(events)) {
-    throw new TypeError(`${name}: events must be a schema or DgenServer.versions, not ${formatValue(events)}`)
+    throw new TypeError(`${name}: events must be a schema or DgenServer.versions, not ${formatArgument(events)}`)
   }
   const { eventRetentionMillis } = parseOrThrow(name, RULES, options)
   return { ...splitVersions(events as PureSchema), retentionMillis: eventRetentionMillis }

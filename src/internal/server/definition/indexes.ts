@@ -2,7 +2,7 @@
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import * as Options from "../../base/options/options.ts"
 import { throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
 import { serverFields } from "./errors/errors.ts"
@@ -121,7 +121,7 @@ export const makeIndex = <State, Tuid>(
   options: IndexOptions | undefined
 ): Index<State, Tuid> => {
   if (!Predicate.isFunction(keysOf)) {
-    throw new TypeError(`DgenServer.index: the first argument must be a function, not ${formatValue(keysOf)}`)
+    throw new TypeError(`DgenServer.index: the first argument must be a function, not ${formatArgument(keysOf)}`)
   }
   // Ignoring a misspelt `unique` would drop the constraint.
   throwIfUnknownOption("DgenServer.index", options, Options.namesOf(INDEX_RULES))
@@ -138,7 +138,7 @@ const MAX_NAME_BYTES = 256
 /** Compiles the `indexes` option of a definition. Throws a `TypeError` if it is invalid. */
 export const compileIndexes = (server: string, hosted: boolean, indexes: unknown = {}): Array<CompiledIndex> => {
   if (!Predicate.isObject(indexes)) {
-    throw new TypeError(`${server}: indexes must be an object, not ${formatValue(indexes)}`)
+    throw new TypeError(`${server}: indexes must be an object, not ${formatArgument(indexes)}`)
   }
   const entries = Object.entries(indexes)
   if (entries.length > 0 && !hosted) throw new TypeError(`${server}: indexes require hosted: true`)
@@ -147,7 +147,9 @@ export const compileIndexes = (server: string, hosted: boolean, indexes: unknown
   }
   return entries.map(([name, index]) => {
     if (name === "" || !name.isWellFormed() || new TextEncoder().encode(name).length > MAX_NAME_BYTES) {
-      throw new TypeError(`${server}: an index name must have 1 to ${MAX_NAME_BYTES} bytes, not ${formatValue(name)}`)
+      throw new TypeError(
+        `${server}: an index name must have 1 to ${MAX_NAME_BYTES} bytes, not ${formatArgument(name)}`
+      )
     }
     if (!Predicate.hasProperty(index, TypeId)) {
       throw new TypeError(`${server}: the index "${name}" must be defined with DgenServer.index`)

@@ -8,7 +8,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
 import type { Versioned } from "./model.ts"
@@ -44,7 +44,7 @@ const make = <S extends PureSchema>(
 ): StateVersions<S> => {
   if (!Schema.isSchema(schema)) {
     throw new TypeError(
-      `DgenServer.versions: version ${schemas.length + 1} must be a schema, not ${formatValue(schema)}`
+      `DgenServer.versions: version ${schemas.length + 1} must be a schema, not ${formatArgument(schema)}`
     )
   }
   const allSchemas = [...schemas, schema]
@@ -56,7 +56,7 @@ const make = <S extends PureSchema>(
       if (!Predicate.isFunction(migrate)) {
         const range = `from ${allSchemas.length} to ${allSchemas.length + 1}`
         throw new TypeError(
-          `DgenServer.versions: the migration ${range} must be a function, not ${formatValue(migrate)}`
+          `DgenServer.versions: the migration ${range} must be a function, not ${formatArgument(migrate)}`
         )
       }
       return make(allSchemas, next, [...migrations, migrate])

@@ -11,7 +11,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Tuple from "../../../Tuple.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { catchProblems, type CodecProblem } from "../../base/encoding/codec.ts"
 import { declarationId, isEffectId, UINT8_ARRAY_SCHEMA_ID } from "../../base/platform/effectInternals.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
@@ -144,7 +144,9 @@ export const checkTuidSchema = ({ name, tuid }: Definition): void => {
   const invalid = (problem: string) => new TypeError(`${name}: tuid ${problem}`)
   if (!Schema.isSchema(tuid) || !isPlainTuple(tuid.ast)) {
     throw invalid(
-      `must be a Schema.Tuple of one or more elements, such as Schema.Tuple([Schema.String]), not ${formatValue(tuid)}`
+      `must be a Schema.Tuple of one or more elements, such as Schema.Tuple([Schema.String]), not ${
+        formatArgument(tuid)
+      }`
     )
   }
   if (hasSecret(tuid)) {

@@ -28,7 +28,7 @@ import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { backendError } from "../../backend/shared/errors.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { forkScopedClean, runForkClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop, cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { forbidInDryRun } from "../../base/runtime/dryRun.ts"
@@ -296,7 +296,7 @@ export const makeTenantMap = Effect.fnUntraced(function*<A, E, R>(
   yield* forbidInDryRun("Tenant.makeMap")
   yield* checkPath("Tenant.makeMap", parent)
   if (!Predicate.isFunction(lookup)) {
-    return yield* failInvalid(`Tenant.makeMap: pass a function from an id to a layer, not ${formatValue(lookup)}`)
+    return yield* failInvalid(`Tenant.makeMap: pass a function from an id to a layer, not ${formatArgument(lookup)}`)
   }
   const { directory, name } = yield* Backend
   if (directory.list === undefined) {

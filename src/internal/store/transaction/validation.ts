@@ -5,7 +5,7 @@
 import { InvalidArgument } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import { isBytes } from "../../base/platform/realms.ts"
@@ -63,13 +63,13 @@ export const checkReadOptions = (
   options: Partial<{ readonly [K in keyof ReadOptions]: ReadOptions[K] | undefined }> | undefined
 ): ReadOptions | undefined => {
   if (options !== undefined && (typeof options !== "object" || options === null)) {
-    return failInvalid(tx, operation, `the options must be an object, not ${formatValue(options)}`)
+    return failInvalid(tx, operation, `the options must be an object, not ${formatArgument(options)}`)
   }
   const unknown = options && findUnknownOption(options, ["limit", "reverse", "snapshot"])
   if (unknown !== undefined) return failInvalid(tx, operation, `${unknown.option} ${unknown.problem}`)
   const { limit = Infinity, reverse = false, snapshot = false } = options ?? {}
   if (limit !== Infinity && !(Number.isInteger(limit) && limit >= 0)) {
-    return failInvalid(tx, operation, `the limit must be a non-negative integer, not ${formatValue(limit)}`)
+    return failInvalid(tx, operation, `the limit must be a non-negative integer, not ${formatArgument(limit)}`)
   }
   if (typeof reverse !== "boolean") return failInvalid(tx, operation, `reverse must be true or false`)
   if (typeof snapshot !== "boolean") return failInvalid(tx, operation, `snapshot must be true or false`)

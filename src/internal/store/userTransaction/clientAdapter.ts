@@ -8,7 +8,7 @@ import * as Predicate from "effect/Predicate"
 import { type BackendError, InvalidArgument } from "../../../BackendError.ts"
 import { invalidArgumentError, isMissingObject, toBackendError, toServerError } from "../../backend/postgres/errors.ts"
 import { backendError } from "../../backend/shared/errors.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { rejection } from "../transaction/failures.ts"
 
 /**
@@ -133,7 +133,7 @@ const queryRows = (client: UserClient, text: string, values: Array<string>): Eff
     })
   }
   return Effect.fail(
-    invalidArgument(`expected a pg client, an SqlClient or a ClientAdapter, but got ${formatValue(client)}`)
+    invalidArgument(`expected a pg client, an SqlClient or a ClientAdapter, but got ${formatArgument(client)}`)
   )
 }
 

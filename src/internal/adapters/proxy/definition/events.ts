@@ -8,7 +8,7 @@ import type * as Rpc from "effect/rpc/Rpc"
 import type * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import type * as RpcSchema from "effect/rpc/RpcSchema"
 import * as Schema from "effect/Schema"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import type { PureSchema } from "../../../server/definition/protocol.ts"
 import type { cursorExpired } from "./errors.ts"
 import { eventErrors, type streamErrors } from "./errors.ts"
@@ -102,7 +102,7 @@ export type EventsEndpoint<Event extends PureSchema, Address extends Schema.Top,
 /** Returns the subscription to a group's event log, or nothing if the group has no `events`. */
 export const resolveEvents = ({ expose, invalid, options: { events } }: ResolvedGroup): ReadonlyArray<Read> => {
   if (events === undefined) return []
-  if (!Schema.isSchema(events)) throw invalid(`events must be a schema, not ${formatValue(events)}`)
+  if (!Schema.isSchema(events)) throw invalid(`events must be a schema, not ${formatArgument(events)}`)
   const exposure = { ...expose(EVENTS, "subscription"), event: events as PureSchema }
   const success = Schema.Struct({ cursor: Schema.String, event: Schema.optionalKey(events) })
   return [{ name: EVENTS, path: `/${EVENTS}/:tuid`, exposure, query: start, success, errors: eventErrors }]

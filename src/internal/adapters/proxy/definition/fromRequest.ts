@@ -9,7 +9,7 @@ import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Struct from "effect/Struct"
-import { formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument, tryOr } from "../../../base/diagnostics/formatValue.ts"
 import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import type { PayloadOf } from "../../../server/definition/protocol.ts"
 
@@ -121,7 +121,7 @@ export const validateSources = (
   invalid: (problem: string) => TypeError
 ): void => {
   if (!Predicate.isObject(sources) || Effect.isEffect(sources)) {
-    throw invalid(`fromRequest must be an object such as { user: CurrentUser }, not ${formatValue(sources)}`)
+    throw invalid(`fromRequest must be an object such as { user: CurrentUser }, not ${formatArgument(sources)}`)
   }
   for (const [name, source] of Object.entries(sources)) {
     // A misspelled name would leave the real field to the client.
@@ -129,7 +129,7 @@ export const validateSources = (
       throw invalid(`fromRequest has the key "${name}", but no exposed message has a payload field with that name`)
     }
     if (!Effect.isEffect(source) && !Predicate.isFunction(source)) {
-      throw invalid(`fromRequest.${name} must be an effect or a function, not ${formatValue(source)}`)
+      throw invalid(`fromRequest.${name} must be an effect or a function, not ${formatArgument(source)}`)
     }
   }
 }

@@ -8,7 +8,7 @@ import * as Effect from "effect/Effect"
 import * as HttpApiMiddleware from "effect/http-api/HttpApiMiddleware"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
 import { describeUnresolved } from "../../../base/diagnostics/unresolved.ts"
 import {
   namesOf,
@@ -157,7 +157,7 @@ export const resolveGroup = (
   }
   const { messages, name } = definition[ProtocolTypeId]
   const invalid = (problem: string) => new TypeError(`DgenProxy.${operation}: ${name}: ${problem}`)
-  if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
+  if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatArgument(options)}`)
   // Ignoring a misspelt `fromRequest` would let the client choose its fields.
   throwIfUnknownOption(`DgenProxy.${operation}: ${name}`, options, OPTION_NAMES)
   validateAccessOptions(options, middlewareTypeId, invalid)
@@ -166,7 +166,7 @@ export const resolveGroup = (
   const hasReads = options.views !== undefined || options.events !== undefined
   const defaultTags = hasReads ? [] : undefined
   const tags = options.messages ?? defaultTags
-  if (!Array.isArray(tags)) throw invalid(`messages must be an array of tags, not ${formatValue(tags)}`)
+  if (!Array.isArray(tags)) throw invalid(`messages must be an array of tags, not ${formatArgument(tags)}`)
   const { fromRequest = {}, idempotencyKey, tuid: { toTuid } } = options
   const expose: ResolvedGroup["expose"] = (tag, kind) => ({ server: name, tag, kind, toTuid, idempotencyKey, limits })
   validateSources(fromRequest, tags.map((tag) => (messages[tag] as Call<any, any, any>)?.payload), invalid)
@@ -197,14 +197,14 @@ const validateAccessOptions = (
   if (authorization !== PUBLIC && !Predicate.hasProperty(authorization, middlewareTypeId)) {
     const name = middlewareTypeId.slice(middlewareTypeId.lastIndexOf("/") + 1)
     throw invalid(
-      `authorization must be a class created with ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`
+      `authorization must be a class created with ${name}.Service, or "${PUBLIC}", not ${formatArgument(authorization)}`
     )
   }
   if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
-    throw invalid(`tuid must be an object with a schema and a toTuid function, not ${formatValue(tuid)}`)
+    throw invalid(`tuid must be an object with a schema and a toTuid function, not ${formatArgument(tuid)}`)
   }
   if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) {
-    throw invalid(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
+    throw invalid(`idempotencyKey must be a function, not ${formatArgument(idempotencyKey)}`)
   }
 }
 

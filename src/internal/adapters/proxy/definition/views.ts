@@ -10,7 +10,7 @@ import type * as Rpc from "effect/rpc/Rpc"
 import type * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import type * as RpcSchema from "effect/rpc/RpcSchema"
 import * as Schema from "effect/Schema"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import type { PureSchema } from "../../../server/definition/protocol.ts"
 import { readErrors, type streamErrors, subscriptionErrors } from "./errors.ts"
 import { PATH_SEGMENT, type ResolvedGroup } from "./options.ts"
@@ -122,9 +122,9 @@ export const subscriptionName = (view: string): string => `${view}Changes`
 
 /** Validates the views of a group, and returns their reads and subscriptions. */
 export const resolveViews = ({ expose, invalid, options: { views = {} } }: ResolvedGroup): ReadonlyArray<Read> => {
-  if (!Predicate.isObject(views)) throw invalid(`views must be an object of schemas, not ${formatValue(views)}`)
+  if (!Predicate.isObject(views)) throw invalid(`views must be an object of schemas, not ${formatArgument(views)}`)
   return Object.entries(views).flatMap(([name, view]): ReadonlyArray<Read> => {
-    if (!Schema.isSchema(view)) throw invalid(`the view "${name}" must be a schema, not ${formatValue(view)}`)
+    if (!Schema.isSchema(view)) throw invalid(`the view "${name}" must be a schema, not ${formatArgument(view)}`)
     if (!PATH_SEGMENT.test(name)) {
       throw invalid(`the view ${JSON.stringify(name)} has an invalid name: use letters, digits, _ and -`)
     }

@@ -5,7 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import type { EventEntry } from "../../../server/definition/events.ts"
 import { isPeriodOver } from "../../../server/features/events/accessPeriod.ts"
 import { makeEventReader } from "../../../server/features/events/read.ts"
@@ -28,7 +28,7 @@ export type EventMapper<Event, Exposed, R = never> = (
 /** Validates the option `events` of a handler layer. Throws a `TypeError` that begins with `subject`. */
 export const checkEventMapper = (subject: string, events: unknown): EventMapper<unknown, unknown> | undefined => {
   if (events === undefined || Predicate.isFunction(events)) return events as EventMapper<unknown, unknown> | undefined
-  throw new TypeError(`${subject}: events must be a function, not ${formatValue(events)}`)
+  throw new TypeError(`${subject}: events must be a function, not ${formatArgument(events)}`)
 }
 
 /**

@@ -16,7 +16,7 @@ import type * as Schema from "effect/Schema"
 import { hash } from "node:crypto"
 import type { StateError } from "../../../../StateCodec.ts"
 import { backendError } from "../../../backend/shared/errors.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { type StateInPeriod, subscribeInPeriod } from "../../../server/extensions/changes/changes.ts"
 import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../../server/features/events/accessPeriod.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
@@ -43,12 +43,12 @@ export type View = (schema: Schema.Top, state: unknown) => Effect.Effect<ViewVal
 /** Validates the option `views` of a handler layer. Throws a `TypeError` that begins with `subject`. */
 export const compileViews = (subject: string, views: unknown = {}): ReadonlyMap<string, View> => {
   if (!Predicate.isObject(views)) {
-    throw new TypeError(`${subject}: views must be an object of functions, not ${formatValue(views)}`)
+    throw new TypeError(`${subject}: views must be an object of functions, not ${formatArgument(views)}`)
   }
   return new Map(
     Object.entries(views).map(([name, project]) => {
       if (Predicate.isFunction(project)) return [name, compileView(name, project as (state: unknown) => unknown)]
-      throw new TypeError(`${subject}: the view "${name}" must be a function, not ${formatValue(project)}`)
+      throw new TypeError(`${subject}: the view "${name}" must be a function, not ${formatArgument(project)}`)
     })
   )
 }

@@ -4,7 +4,7 @@
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { getValidator } from "../../../base/encoding/codec.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { From as FromSchema } from "../../definition/from.ts"
@@ -28,10 +28,10 @@ export const replyTo = Effect.fnUntraced(function*(definition: Definition, from:
   const invalid = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
   if (!isFrom(from)) {
     return yield* invalid(
-      `from must be the value that a call handler receives as context.from, not ${formatValue(from)}`
+      `from must be the value that a call handler receives as context.from, not ${formatArgument(from)}`
     )
   }
-  if (!Exit.isExit(exit)) return yield* invalid(`the reply must be an Exit, not ${formatValue(exit)}`)
+  if (!Exit.isExit(exit)) return yield* invalid(`the reply must be an Exit, not ${formatArgument(exit)}`)
   const message = from.server === definition.name ? definition.messages.get(from.tag) : undefined
   if (message === undefined || message.kind !== "call") {
     return yield* invalid(`from belongs to "${from.tag}" of ${from.server}, which is not a call of this definition`)

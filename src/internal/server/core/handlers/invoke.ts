@@ -20,7 +20,7 @@ import * as Result from "effect/Result"
 import type * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
-import { formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
 import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import { getCodec, getValidator } from "../../../base/encoding/codec.ts"
 import { describeSchema, descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
@@ -381,7 +381,7 @@ const validateFinalOutcome = (
     return `${name} must pass a state to stop, not DgenServer.terminate`
   }
   const actions: unknown = (outcome as FinalOutcome).actions
-  if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${formatValue(actions)}`
+  if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${formatArgument(actions)}`
   for (const action of actions) {
     const problem = validateAction(server, action)
     if (problem !== undefined) return `${name} requested ${problem}`

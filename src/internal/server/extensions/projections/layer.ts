@@ -10,7 +10,7 @@ import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
 import { SqlClient } from "effect/sql/SqlClient"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Options from "../../../base/options/options.ts"
 import { cappedBackoff } from "../../../base/runtime/backgroundLoop.ts"
@@ -96,10 +96,10 @@ const makeLayer = <E, R>(
     const { events, name: server } = definition
     if (events === undefined) return yield* invalidOption(server, "events", "must be set to run a projection")
     if (!isProjectionName(name)) {
-      return yield* invalidOption(server, "name", `must be ${PROJECTION_NAME_RULE}, not ${formatValue(name)}`)
+      return yield* invalidOption(server, "name", `must be ${PROJECTION_NAME_RULE}, not ${formatArgument(name)}`)
     }
     if (!Predicate.isFunction(handler)) {
-      return yield* invalidOption(server, "handler", `must be a function, not ${formatValue(handler)}`)
+      return yield* invalidOption(server, "handler", `must be a function, not ${formatArgument(handler)}`)
     }
     const options = yield* parseExactOptions(server, rules, input)
     const tenant = yield* CurrentTenant

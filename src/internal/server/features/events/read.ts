@@ -10,7 +10,7 @@ import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Stream from "effect/Stream"
 import type * as Tuple from "../../../../Tuple.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../../../base/diagnostics/mistakes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
@@ -55,7 +55,7 @@ export const checkCursor = (log: EventLogKeys, options: unknown): Effect.Effect<
   return id !== undefined ? Effect.succeed(id) : invalidOption(
     log.shared.name,
     "cursor",
-    `must be the cursor of an event of the server ${formatTuid(log.tuid)}, not ${formatValue(cursor)}`
+    `must be the cursor of an event of the server ${formatTuid(log.tuid)}, not ${formatArgument(cursor)}`
   )
 }
 

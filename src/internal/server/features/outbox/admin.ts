@@ -15,7 +15,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { RefusedByTarget } from "../../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import { unpackValue } from "../../../base/encoding/codec.ts"
@@ -260,7 +260,7 @@ export const list = Effect.fnUntraced(function*(
 export const findDeadAction = Effect.fnUntraced(function*(service: unknown, id: string) {
   const name = yield* resolveName(service)
   if (typeof id !== "string" || !isActionId(id)) {
-    return yield* invalidOption(name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
+    return yield* invalidOption(name, "id", `must be the id of a durable action, not ${formatArgument(id)}`)
   }
   const tx = yield* CurrentAttempt
   for (const tag of yield* readStoredTags(tx, name)) {
@@ -323,7 +323,7 @@ export const removeAll = Effect.fnUntraced(function*(
   if (invalid !== undefined) return yield* invalidOption(name, invalid.option, invalid.problem)
   const { limit = Number.MAX_SAFE_INTEGER } = options
   if (!Number.isInteger(limit) || limit < 1) {
-    return yield* invalidOption(name, "limit", `must be a positive integer, not ${formatValue(limit)}`)
+    return yield* invalidOption(name, "limit", `must be a positive integer, not ${formatArgument(limit)}`)
   }
   const tenant = yield* CurrentTenant
   let total = 0

@@ -6,7 +6,7 @@ import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import * as Options from "../../../base/options/options.ts"
 import { validateDueTime } from "../../../base/options/timeInput.ts"
 import { findUnknownOption } from "../../../base/options/unknownOptions.ts"
@@ -124,7 +124,10 @@ export const parseTimerOptions = (
 ): Result.Result<TimerSpec, InvalidOption> => {
   const invalid = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (!Predicate.isObject(options)) {
-    return invalid("options", `must specify a due time, such as { delay: "30 minutes" }, not ${formatValue(options)}`)
+    return invalid(
+      "options",
+      `must specify a due time, such as { delay: "30 minutes" }, not ${formatArgument(options)}`
+    )
   }
   const [kind, otherKind] = KIND_NAMES.filter((name) => options[name] !== undefined)
   if (kind === undefined) return invalid("delay", "or one of at, every and cron is required")

@@ -8,7 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../../Tuple.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../../../base/options/filterOptions.ts"
 import * as Options from "../../../base/options/options.ts"
 import { validateDefinitionName } from "../../../server/definition/compile.ts"
@@ -79,7 +79,7 @@ export const fromRule = <A, In = A>(
 ): Field<A, NoInfer<In>> => ({
   description,
   syntax,
-  decode: (input) => Result.mapError(decode(input), () => `must be ${expected}, not ${formatValue(input)}`)
+  decode: (input) => Result.mapError(decode(input), () => `must be ${expected}, not ${formatArgument(input)}`)
 })
 
 /** Makes a field from a function that returns the problem with a value. */
@@ -144,7 +144,7 @@ export const display = { values, full: flag("Show long values without shortening
 
 /** The CLI and the dashboard pass this option themselves, to show the progress. */
 export const onProgress = optional(fromValidator<(count: number) => void>(
-  (input) => typeof input === "function" ? undefined : `must be a function, not ${formatValue(input)}`,
+  (input) => typeof input === "function" ? undefined : `must be a function, not ${formatArgument(input)}`,
   undefined,
   ""
 ))

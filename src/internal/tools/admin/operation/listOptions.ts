@@ -1,6 +1,6 @@
 /** The paging options that all admin lists share, and the failures with which admin operations reject an input. */
 import * as Effect from "effect/Effect"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { RefusedByTarget } from "../../../base/diagnostics/invalidOption.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import { InvalidOption } from "./errors.ts"
@@ -29,4 +29,4 @@ export const validateCursor = (cursor: unknown): Effect.Effect<void, InvalidOpti
   cursor === undefined || Cursor.isCursor(cursor) ? Effect.void : invalidCursor(cursor)
 
 export const invalidCursor = (cursor: unknown): Effect.Effect<never, InvalidOption> =>
-  invalidOption("cursor", `must be ${Cursor.EXPECTED}, not ${formatValue(cursor)}`)
+  invalidOption("cursor", `must be ${Cursor.EXPECTED}, not ${formatArgument(cursor)}`)

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { isTimerId } from "../../../server/storage/timers/options.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
@@ -49,13 +49,13 @@ const path = Input.fromValidator<ReadonlyArray<string | number>>(
   (input) =>
     Array.isArray(input) && [...input].every((key) => typeof key === "string" || Number.isInteger(key))
       ? undefined
-      : `must be an array of keys and indexes, not ${formatValue(input)}`,
+      : `must be an array of keys and indexes, not ${formatArgument(input)}`,
   "keys",
   "The keys and array indexes that lead to a part of the state"
 )
 
 const timerId = Input.fromValidator<string>(
-  (id) => isTimerId(id) ? undefined : `must be a timer id, not ${formatValue(id)}`,
+  (id) => isTimerId(id) ? undefined : `must be a timer id, not ${formatArgument(id)}`,
   "text",
   "Id of a timer"
 )

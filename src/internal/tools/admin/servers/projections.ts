@@ -14,7 +14,7 @@ import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
@@ -196,7 +196,7 @@ const readPage = Effect.fnUntraced(function*(
 const projection = [["definition", Input.definition], [
   "name",
   Input.fromValidator<string>(
-    (name) => isProjectionName(name) ? undefined : `must be ${PROJECTION_NAME_RULE}, not ${formatValue(name)}`,
+    (name) => isProjectionName(name) ? undefined : `must be ${PROJECTION_NAME_RULE}, not ${formatArgument(name)}`,
     "text",
     "Name of the projection"
   )

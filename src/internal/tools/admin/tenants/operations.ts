@@ -2,7 +2,7 @@
  * Declares the admin operations on a whole tenant: `problems`, `search`, `pause` and `resume`. The functions of
  * `Admin`, the CLI commands and the dashboard's endpoints are derived from these declarations.
  */
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { setPaused } from "../../../store/tenant/workGate.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import * as Input from "../operation/input.ts"
@@ -19,7 +19,7 @@ const searchSignature = {
       (text) =>
         typeof text === "string" && text.trim() !== ""
           ? undefined
-          : `must be an id or its start, not ${formatValue(text)}`,
+          : `must be an id or its start, not ${formatArgument(text)}`,
       "text",
       "An id, an idempotency key or the start of one, such as ada, 7 or [\"cart\",7]"
     )

@@ -8,7 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
@@ -168,7 +168,7 @@ export const nameField = (description: string) =>
     (name) =>
       typeof name === "string" && name.isWellFormed() && Tuple.pack([name]).length <= ID_LIMIT_BYTES
         ? undefined
-        : `must be a well-formed string of at most ${ID_LIMIT_BYTES} bytes, not ${formatValue(name)}`,
+        : `must be a well-formed string of at most ${ID_LIMIT_BYTES} bytes, not ${formatArgument(name)}`,
     "text",
     description
   )
