@@ -298,6 +298,7 @@ storeSuite((name, backend) => {
               assert.deepInclude(error, { _tag: "InvalidOption", option: "idempotencyKey" })
             }
           }
+          assert.include((yield* Effect.flip(checkout.result(""))).message, `not ""`)
           assert.deepStrictEqual(yield* checkout.result("x".repeat(256)), { _tag: "Unknown" })
           assert.strictEqual(yield* checkout.queueLength, 0)
         })
