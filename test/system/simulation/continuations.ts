@@ -102,11 +102,13 @@ export const settle = (world: World, expectedStarts: number) =>
     const states = yield* readStates
     const counts = yield* Tenant.transact(Effect.all([Generate.counts, Admin.durableActions.counts(Budget)]))
     const ended = states.flatMap((state) => state?.ended ?? [])
+    // A finished action is deleted after an hour, which a run can outlast, but a dead one stays. Only a job's id has a dash.
+    const finishedActions = new Set(ended.filter((id) => !id.includes("-"))).size - counts[1].dead
     const expected = {
       started: expectedStarts,
       ended: expectedStarts,
       distinct: expectedStarts,
-      spent: COST * (counts[0].finished + counts[1].finished)
+      spent: COST * (counts[0].finished + finishedActions)
     }
     const found = {
       started: sum(states, ({ started }) => started),
