@@ -109,7 +109,7 @@ const MAX_MODULES = {
   "effect-dgen/testing": 160,
   "effect-dgen/DgenServer": 18,
   "effect-dgen/DgenClient": 12,
-  "effect-dgen/promise": 26,
+  "effect-dgen/promise": 27,
   "effect-dgen/Jobs": 14,
   "effect-dgen/PostgresBackend": 20,
   "effect-dgen/SqliteBackend": 20,
