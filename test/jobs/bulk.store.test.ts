@@ -57,8 +57,8 @@ jobsSuite("bulk operations", ({ live }) => {
       assert.isUndefined(yield* acceptNow(Keyed))
       yield* transact(Keyed.finish(first!))
       yield* transact(Keyed.move("b", { concurrencyKey: "new" }))
-      assert.strictEqual((yield* acceptNow(Keyed))?.id, "b")
-      assert.strictEqual((yield* acceptNow(Keyed))?.id, "c")
+      // The two jobs now have different keys, so either may start first.
+      assert.sameMembers([(yield* acceptNow(Keyed))?.id, (yield* acceptNow(Keyed))?.id], ["b", "c"])
     })
   )
 
