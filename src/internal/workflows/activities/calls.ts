@@ -122,11 +122,10 @@ export class Calls {
   ): Effect.Effect<unknown> {
     const { history, loop } = this.#run
     return Effect.withFiber(({ context }) => {
+      const hasResult = (wait: Wait) => wait.generation === 0 && history.get(path) !== undefined
       const start = (wait: Wait) =>
-        wait.generation === 0 && history.get(path) !== undefined
-          ? loop.complete(wait, this.#run.now)
-          : this.#fork(caller, wait, path, context, body)
-      const wait = this.#wait(path, { kind: "call", ...placeOf(caller), prepare, start })
+        hasResult(wait) ? loop.complete(wait, this.#run.now) : this.#fork(caller, wait, path, context, body)
+      const wait = this.#wait(path, { kind: "call", ...placeOf(caller), prepare, start, hasResult })
       return Effect.map(wait, () => history.get(path)?.value)
     })
   }

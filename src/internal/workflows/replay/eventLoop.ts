@@ -76,6 +76,8 @@ export interface Source {
   /** Runs before a call starts, and can run repeatedly. Returns whether it has staged a write that must commit first. */
   readonly prepare?: (() => boolean) | undefined
   readonly start?: (wait: Wait) => void
+  /** Whether an earlier run has stored the call's result, so that starting the call only delivers it. */
+  readonly hasResult?: (wait: Wait) => boolean
   onRecord?: ((arrival: Arrival) => void) | undefined
   onCancel?: (() => void) | undefined
 }

@@ -318,16 +318,9 @@ class Driver {
     // A call that is not `isOrdered` was made inside an activity, which is in progress even before that call starts.
     const hasActivities = calls.isInProgress || [...loop.unstarted].some(({ isOrdered }) => !isOrdered)
     const awaitsAsyncWork = loop.fibers.isBusy && this.#isPatient(now)
-    const hasResults = [...loop.unstarted].some((wait) => this.#hasResult(wait))
+    // The function must receive a stored result before the interrupt, or `withCompensation` would not undo its call.
+    const hasResults = [...loop.unstarted].some((wait) => wait.hasResult?.(wait))
     return (isUnsafe || !hasActivities) && !awaitsAsyncWork && !hasResults
-  }
-
-  /**
-   * Whether `#leave` has stored the result of a call in an earlier run, so that starting the call only delivers it. The
-   * function must receive that result before an interrupt, or `withCompensation` would not undo the call.
-   */
-  #hasResult({ generation, isStaged, key }: Wait): boolean {
-    return generation === 0 && !isStaged && this.#run.history.entries.has(key)
   }
 
   /** Sleeps until there is work, or returns the outcome of a run that has none. */
@@ -388,7 +381,7 @@ class Driver {
     const { loop, owner } = this.#run
     if (owner.isStopping() || loop.unstarted.size === 0) return []
     const isBarred = this.#holdsCalls(now) || this.#findInterrupt() !== undefined
-    return [...loop.unstarted].filter((wait) => !wait.isOrdered || !isBarred || this.#hasResult(wait))
+    return [...loop.unstarted].filter((wait) => !wait.isOrdered || !isBarred || wait.hasResult?.(wait))
   }
 
   /** Starts calls once the events that have led to them are durable. Returns `undefined` if no call may start. */
