@@ -60,7 +60,7 @@ const checkWorkflow = (check: Check, name: string): Checking => {
     if (registered === undefined) return [missingCode(name, "function for this workflow", id)]
     const toProblems = (cause: string, kind: Problem["kind"] = "execution") => [{ kind, name, cause, example: id }]
     if (timeouts.length >= MAX_TIMEOUTS) {
-      return toProblems(`the execution was not checked, because too many replays timed out:  ${timeouts[0]}`)
+      return toProblems(`the execution was not checked, because too many replays timed out: ${timeouts[0]}`)
     }
     const ignored: Array<string> = []
     const context = Context.add(registered.context, CurrentDecodeObserver, (subject, schema, json) => {
