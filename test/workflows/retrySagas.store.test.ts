@@ -6,7 +6,7 @@ import { Activity, Workflow } from "effect/workflow"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { firstAttemptOf } from "../../src/internal/workflows/storage/firstAttempts.ts"
 import * as Layout from "../../src/internal/workflows/storage/layout.ts"
-import { untilTrue } from "../support/until.ts"
+import { until, untilTrue } from "../support/until.ts"
 import { failOnce, result, retry } from "./controlled.ts"
 import {
   awaitGate,
@@ -145,18 +145,22 @@ workflowSuite("retries after a compensation", (test) => {
 
 type Answer = "accepted" | "declined" | "lost" | "down" | "hanging"
 
+/** The answer arrives only after `delay` has ended. */
+type LateAnswer = readonly [answer: Answer, delay: Effect.Effect<void>]
+
 /**
  * A provider that gives these answers first, and then accepts. A `lost` or `hanging` request takes effect. `sent` has the
  * key of every attempt, and `charged` the keys that are in effect.
  */
-const makeBank = (...answers: Array<Answer>) => {
+const makeBank = (...answers: Array<Answer | LateAnswer>) => {
   const [sent, charged] = [[] as Array<string>, new Set<string>()]
   const send = (key: string): Effect.Effect<string, string> => {
-    const answer = answers.shift() ?? "accepted"
+    const next = answers.shift() ?? "accepted"
+    const [answer, delay] = typeof next === "string" ? [next, Effect.void] : next
     sent.push(key)
     if (answer !== "declined" && answer !== "down") charged.add(key)
     if (answer === "hanging") return Effect.never
-    return answer === "accepted" ? Effect.succeed(key) : Effect.fail(answer)
+    return Effect.andThen(delay, answer === "accepted" ? Effect.succeed(key) : Effect.fail(answer))
   }
   const charge: Body = DgenWorkflow.compensable({
     name: "charge",
@@ -304,6 +308,80 @@ workflowSuite("retries of compensable requests", (test) => {
       assert.propertyVal(yield* Effect.flip(retry()), "reason", "request")
       yield* Effect.all([retry({ force: true }), result])
       assert.deepStrictEqual([sent.length, new Set(sent).size, charged.size], [3, 1, 1])
+    })
+  )
+})
+
+/** Waits inside an activity or a provider until the execution's history has a step. */
+const untilRecorded = (name: string) =>
+  until(detailOf(), ({ steps }) => steps.items.some((step) => step.name === name)).pipe(
+    Effect.orDie,
+    Effect.asVoid
+  ) as Effect.Effect<void>
+
+/**
+ * Stops an execution whose history is: "reserve" fails while the charge is open, "pack" and "label" succeed, and then the
+ * charge gets its answer. The two steps can end only because the failure of "reserve" waits for that answer.
+ */
+const runAbandonedCharge = Effect.fnUntraced(function*(answer: Answer) {
+  const log: Array<string> = []
+  const bank = makeBank([answer, untilRecorded("label")])
+  const reservation = Effect.andThen(untilTrue(() => bank.sent.length > 0), failOnce())
+  // Under `SuspendOnFailure`, the failure of an ordinary activity would not reach the function.
+  const reserve: Body = DgenWorkflow.compensable({
+    name: "reserve",
+    refusal: Schema.Literal("down"),
+    send: () => reservation,
+    find: () => Effect.succeedNone,
+    compensate: () => Effect.void
+  }).pipe(Effect.mapBoth({ onFailure: String, onSuccess: String }))
+  const parcel = concurrently(step(log, "pack", untilRecorded("reserve")), step(log, "label", untilRecorded("pack")))
+  yield* runUntilStopped(concurrently(concurrently(bank.charge, reserve), parcel))
+  return { ...bank, log }
+})
+
+workflowSuite("retries of a request whose caller was interrupted before the answer", (test) => {
+  test(
+    "the retry begins at the failure that has interrupted the request, and not at its late refusal",
+    Effect.gen(function*() {
+      const { charged, sent } = yield* runAbandonedCharge("declined")
+      assert.strictEqual((yield* retry({ dryRun: true })).from, "reserve")
+      yield* Effect.andThen(retry(), result)
+      assert.deepStrictEqual([sent.length, charged.size], [2, 1])
+    })
+  )
+
+  test(
+    "a retry from the request sends it again, and an interrupt still undoes it",
+    Effect.gen(function*() {
+      const { charged, sent } = yield* runAbandonedCharge("declined")
+      yield* Effect.andThen(retry({ from: "charge" }), untilStatus("stopped"))
+      assert.deepStrictEqual([sent.length, charged.size], [2, 1])
+      yield* cancel
+      assert.strictEqual(charged.size, 0)
+    })
+  )
+
+  for (const answer of ["accepted", "declined", "lost"] as const) {
+    test(
+      `a retry that keeps the interruption keeps the late answer, and does not send the request again (${answer})`,
+      Effect.gen(function*() {
+        const { charged, log, sent } = yield* runAbandonedCharge(answer)
+        yield* Effect.andThen(retry({ from: "label" }), untilStatus("stopped"))
+        assert.strictEqual(log.filter((name) => name === "label").length, 2)
+        yield* cancel
+        assert.deepStrictEqual([sent.length, charged.size], [1, 0])
+      })
+    )
+  }
+
+  test(
+    "a request that was refused after its caller's timeout is sent again by a retry",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank(["declined", Effect.sleep("2 seconds")])
+      yield* runUntilStopped(Effect.mapError(Effect.timeout(charge, "1 second"), String))
+      yield* Effect.andThen(retry(), result)
+      assert.deepStrictEqual([sent.length, charged.size], [2, 1])
     })
   )
 })

@@ -9,6 +9,8 @@
  * - The entry `firstAttemptOf("charge")`, which commits before the request is first sent. An operator's retry must keep
  *   it, unless the retry discards a refusal. If the retry discards a request without an answer, it must rewrite the entry
  *   with the present time and `isRetried`, because the discarded attempts may still have arrived.
+ * - The note `abandonmentOf("charge", …)`, if the caller is interrupted while an attempt is open. It tells an operator's
+ *   retry that the caller has not received the attempt's result.
  * - In the compensation, the timer "charge/wait", and the steps "charge/find" and "charge/compensate".
  *
  * The mark of each attempt also commits before it is sent. Otherwise a replay that a semaphore delays, or that a deploy
@@ -37,7 +39,7 @@ import { undoNameOf } from "../run/compensations.ts"
 import { CurrentFinalizer } from "../run/finalizers.ts"
 import { CurrentFrame, type Run, type Unanswered } from "../run/runState.ts"
 import { firstAttemptOf } from "../storage/firstAttempts.ts"
-import { formatAddress, toEventKey } from "../storage/layout.ts"
+import { abandonmentOf, formatAddress, toEventKey } from "../storage/layout.ts"
 import { deriveKey } from "./idempotencyKeys.ts"
 import { NoAnswer } from "./noAnswer.ts"
 import { checkAnswer, isUnansweredAttempt, makeSendActivity, withTimeout } from "./requests.ts"
@@ -199,7 +201,9 @@ class Attempts {
         return Fiber.interrupt(fiber)
       }
       // A run that an operator has given up may have left its history here, and then never starts the attempt.
-      return run.isGivenUp && run.loop.isPastHistory ? Fiber.interrupt(fiber) : Effect.asVoid(Fiber.await(fiber))
+      if (run.isGivenUp && run.loop.isPastHistory) return Fiber.interrupt(fiber)
+      run.loop.note(abandonmentOf(this.#name, run.loop.position), run.loop.position)
+      return Effect.asVoid(Fiber.await(fiber))
     })
   }
 

@@ -13,6 +13,7 @@
  * - `clock`: the deadline of a timer. `value`: an operation of the function, such as an offer to a queue.
  * - `patch`: the execution takes the new code of a `DgenWorkflow.patched`.
  * - `compensation`: compensations begin here, so no retry may discard anything.
+ * - `abandonment`: the caller of a `compensable` request was interrupted here, but the open attempt went on to its end.
  * - `turn`: a _mark row_, which stores a list of marks.
  *
  * 1. The _cut_ is a place in the order of the marks. What precedes it is a prefix of the history, and so a history that a
@@ -21,6 +22,8 @@
  * 2. No process is running the execution, so its history changes only by signals, which the cut does not depend on.
  * 3. If the writes do not fit one transaction, the state row stores the cut, and the next run makes them before it replays.
  *    They can be repeated after a crash, because the marks, from which they follow, are changed last.
+ * 4. An abandonment counts as the cancellation of its request. If it precedes the cut, the request's late result stays too.
+ *    A replay would otherwise send a request that nobody wants, or not wait for it and so leave the order of the kept events.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -72,7 +75,11 @@ export interface Recorded {
   readonly stored: ReadonlyArray<Event>
 }
 
-/** The mark of a patch sorts with the event that has led to it, whose index is its `place`. */
+const kindOf = (key: string): string => Layout.fromEventKey(key)[0]
+
+const isAbandonment = ({ key }: Event): boolean => kindOf(key) === "abandonment"
+
+/** The mark of a patch or an abandonment sorts with the event that has led to it, whose index is its `place`. */
 const positionOf = ({ index, mark }: Event): number => typeof mark[2] === "number" ? mark[2] : index
 
 const decodeHistory = Effect.fnUntraced(
@@ -100,7 +107,9 @@ const decodeHistory = Effect.fnUntraced(
     const latest = new Map(placed.map(({ index, key }) => [key, index]))
     const isLive = ({ index, key, mark: [id] }: Event) =>
       index > (discardedAt.get(id) ?? -1) || index === latest.get(key)
-    const events = placed.filter(isLive)
+    // An abandonment no longer counts once the step that has caused it has run again.
+    const replaced = new Set(placed.filter((event) => !isLive(event)).map(({ index }) => index))
+    const events = placed.filter((event) => !replaced.has(isAbandonment(event) ? positionOf(event) : event.index))
     return { entries, events: events.sort((a, b) => positionOf(a) - positionOf(b)), stored }
   }
 )
@@ -116,13 +125,10 @@ export const readHistory = (tx: Attempt, address: Layout.Address, state: Layout.
 
 // --- choosing the cut ---
 
-const kindOf = (key: string): string => Layout.fromEventKey(key)[0]
-
 /** Returns the name under which tools show the step of an event, or `undefined` if it is not a step. */
 export const nameOf = (key: string): string | undefined => {
-  const [kind, name] = Layout.fromEventKey(key)
-  const isStep = kind === "step" || kind === "deferred" || kind === "clock" || kind === "child"
-  return isStep ? toStepName(name) : undefined
+  const isStep = ["step", "deferred", "clock", "child", "abandonment"].includes(kindOf(key))
+  return isStep ? toStepName(Layout.fromEventKey(key)[1] as string) : undefined
 }
 
 const isTimer = (key: string): boolean => key.startsWith(`["deferred","${SLEEP_PREFIX}`)
@@ -154,7 +160,13 @@ export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> 
 /** Returns the key of the activity in which an event happened, or `undefined` for the workflow's function. */
 const withinOf = ({ mark }: Event): string | undefined => typeof mark[2] === "string" ? mark[2] : undefined
 
-const isCancellation = ({ mark }: Event): boolean => mark[1] === "cancelled"
+const isCancellation = (event: Event): boolean => event.mark[1] === "cancelled" || isAbandonment(event)
+
+/** Returns a test for the keys of the attempts of those requests that `events` have abandoned. */
+const isAbandonedIn = (events: ReadonlyArray<Event>): (key: string) => boolean => {
+  const names = new Set(events.filter(isAbandonment).map(({ key }) => nameOf(key)))
+  return (key) => kindOf(key) === "step" && names.has(nameOf(key))
+}
 
 /** Returns the index of an event, or that of its cause if it is a cancellation or a patch. */
 const toDelivery = ({ events }: Recorded, index: number): number => {
@@ -187,8 +199,8 @@ export const cutAtEnd = (history: Recorded): number =>
 /** Returns whether the step of an event has failed, or was cancelled by a timer. */
 const hasFailedAt = (history: Recorded, index: number): boolean => {
   const { entries, events } = history
-  const { key, mark: [, fact] } = events[index]!
-  if (fact === "cancelled") return !isTimer(key) && isTimer(events[toDelivery(history, index)]!.key)
+  const { key } = events[index]!
+  if (isCancellation(events[index]!)) return !isTimer(key) && isTimer(events[toDelivery(history, index)]!.key)
   const entry = entries.get(key)
   if (kindOf(key) === "deferred") return isQueueResult(key) && causeOf(entry) !== undefined
   return entry === undefined || causeOf(entry) !== undefined
@@ -206,14 +218,17 @@ export const findFailedStep = (
 ): { readonly name: string; readonly isCause: boolean; readonly isLatest: boolean } | undefined => {
   const { entries, events, stored } = history
   const awaitedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "awaited" ? [[mark[0], index]] : []))
+  const isAbandoned = isAbandonedIn(events)
   let lastOpenedAt = -1
   const succeeded = new Set<string>()
   const cancelled = new Set<string>()
   for (let index = events.length - 1; index >= 0; index--) {
-    const { key, mark: [id, fact] } = events[index]!
+    const { key, mark: [id] } = events[index]!
     const name = nameOf(key)
     const entry = entries.get(key)
     if (name === undefined || name.startsWith(BACKOFF_PREFIX) || entry?.isOwn) continue
+    // The function has not received this failure, so it cannot be the cause.
+    if (isAbandoned(key) && !hasSucceeded(entry)) continue
     // An activity that has failed under `SuspendOnFailure` has no entry, and the activities around it have not ended.
     const isUnendedActivity = entry === undefined && kindOf(key) === "step"
     const isInScope = withinOf(events[index]!) === within || (within === undefined && isUnendedActivity)
@@ -224,7 +239,7 @@ export const findFailedStep = (
       const isLatest = lastOpenedAt < events[index]!.index
       return { name: inner?.isCause ? inner.name : name, isCause: succeeded.size === 0 || isSame, isLatest }
     }
-    if (fact === "cancelled") cancelled.add(id)
+    if (isCancellation(events[index]!)) cancelled.add(id)
     else {
       // All children of one workflow have the same name, so only their keys tell them apart.
       succeeded.add(kindOf(key) === "child" ? key : name)
@@ -261,6 +276,7 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
   for (const { key, mark } of events.slice(cut)) {
     if (mark[1] !== "cancelled" && !entries.get(key)?.isOwn) kept.delete(key)
   }
+  const isAbandoned = isAbandonedIn(events.slice(0, cut))
   return (key: string): boolean => {
     const [kind, name] = Layout.fromEventKey(key)
     const entry = entries.get(key)
@@ -270,7 +286,7 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
     if (kind === "clock") return entry?.ordinal === undefined && !kept.has(Layout.toEventKey(["deferred", name]))
     const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload"
     const isResult = (kind === "child" || isQueueResult(key)) && causeOf(entry) === undefined
-    return !kept.has(key) && !isInput && !isResult
+    return !kept.has(key) && !isInput && !isResult && !isAbandoned(key)
   }
 }
 
