@@ -146,6 +146,25 @@ for (const [reason, stopDuring] of Object.entries(stops)) {
   }
 }
 
+const laterEvents: Record<string, (work: Body) => Body> = {
+  "its timeout": (work) => Effect.orDie(Effect.timeout(work, "15 seconds")),
+  "the failure of a parallel activity": (work) =>
+    concurrently(step([], "ship", Effect.delay(Effect.fail("sold out"), "4 seconds")), work)
+}
+
+for (const [event, beside] of Object.entries(laterEvents)) {
+  it.effect(`an activity that has ended during a stop, before ${event}, is compensated`, () =>
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const work = beside(undoable(log, "pay", Effect.sleep("2 seconds")))
+      yield* Effect.andThen(deploy(concurrently(work, twice(charge))), DgenTest.awaitIdle())
+      const id = yield* Flow.execute({ n: 1 }, { discard: true })
+      yield* TestClock.adjust("30 seconds")
+      yield* Effect.andThen(Tenant.transact(Admin.workflows.interrupt("Flow", id)), detailAfterAMinute)
+      assert.deepStrictEqual(log, ["pay", "undo pay"])
+    }).pipe(Effect.provide(Lenient)))
+}
+
 const inCompensations: Record<string, Body> = {
   "two compensations": inOrder(book("car"), book("hotel"), Effect.fail("no")),
   "an activity and its compensation": inOrder(book("charge"), Effect.fail("no"))

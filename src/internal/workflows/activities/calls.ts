@@ -124,7 +124,7 @@ export class Calls {
     return Effect.withFiber(({ context }) => {
       const hasResult = (wait: Wait) => wait.generation === 0 && history.get(path) !== undefined
       const start = (wait: Wait) =>
-        hasResult(wait) ? loop.complete(wait, this.#run.now) : this.#fork(caller, wait, path, context, body)
+        hasResult(wait) ? loop.complete(wait, history.get(path)!.at) : this.#fork(caller, wait, path, context, body)
       const wait = this.#wait(path, { kind: "call", ...placeOf(caller), prepare, start, hasResult })
       return Effect.map(wait, () => history.get(path)?.value)
     })

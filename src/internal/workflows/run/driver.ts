@@ -280,6 +280,9 @@ class Driver {
   /** Records a new event, starts calls or waits, when no recorded event can be delivered. */
   #goBeyondHistory(now: number): Next {
     const { calls, history, loop } = this.#run
+    // The results that `#leave` has stored compete with the other events by their times. If a later timeout or interrupt
+    // came first, it would cancel a call that has succeeded, and `withCompensation` would not undo that call.
+    this.#start([...loop.unstarted].filter((wait) => wait.hasResult?.(wait)))
     const isHeld = loop.fibers.isBusy
     // A run that has given up its replay receives no signal or timer until the interrupt has ended its function.
     const takesSignals = !isHeld && (!this.#run.hasLeftHistory || this.#run.isFinalizing)
@@ -318,9 +321,7 @@ class Driver {
     // A call that is not `isOrdered` was made inside an activity, which is in progress even before that call starts.
     const hasActivities = calls.isInProgress || [...loop.unstarted].some(({ isOrdered }) => !isOrdered)
     const awaitsAsyncWork = loop.fibers.isBusy && this.#isPatient(now)
-    // The function must receive a stored result before the interrupt, or `withCompensation` would not undo its call.
-    const hasResults = [...loop.unstarted].some((wait) => wait.hasResult?.(wait))
-    return (isUnsafe || !hasActivities) && !awaitsAsyncWork && !hasResults
+    return (isUnsafe || !hasActivities) && !awaitsAsyncWork
   }
 
   /** Sleeps until there is work, or returns the outcome of a run that has none. */
@@ -381,7 +382,14 @@ class Driver {
     const { loop, owner } = this.#run
     if (owner.isStopping() || loop.unstarted.size === 0) return []
     const isBarred = this.#holdsCalls(now) || this.#findInterrupt() !== undefined
-    return [...loop.unstarted].filter((wait) => !wait.isOrdered || !isBarred || wait.hasResult?.(wait))
+    return [...loop.unstarted].filter((wait) => !wait.isOrdered || !isBarred)
+  }
+
+  #start(calls: ReadonlyArray<Wait>): void {
+    for (const wait of calls) {
+      const wasUnstarted = this.#run.loop.unstarted.delete(wait)
+      if (wasUnstarted) wait.start!(wait)
+    }
   }
 
   /** Starts calls once the events that have led to them are durable. Returns `undefined` if no call may start. */
@@ -390,13 +398,7 @@ class Driver {
     const calls = this.#findCalls(now)
     if (calls.length === 0) return undefined
     loop.prepareStart(calls)
-    const start = (waits: ReadonlyArray<Wait>) =>
-      Effect.sync(() => {
-        for (const wait of waits) {
-          const wasUnstarted = loop.unstarted.delete(wait)
-          if (wasUnstarted) wait.start!(wait)
-        }
-      })
+    const start = (waits: ReadonlyArray<Wait>) => Effect.sync(() => this.#start(waits))
     const isCurrent = !loop.hasNewEvents && !history.isNotified && now - history.readAt <= MAX_STATE_AGE_MILLIS
     if (isCurrent || calls.every(({ isStaged }) => isStaged)) return start(calls)
     return Effect.flatMap(this.#commit(), () => {
