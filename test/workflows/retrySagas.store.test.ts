@@ -324,7 +324,6 @@ const untilRecorded = (name: string) =>
  * charge gets its answer. The two steps can end only because the failure of "reserve" waits for that answer.
  */
 const runAbandonedCharge = Effect.fnUntraced(function*(answer: Answer) {
-  const log: Array<string> = []
   const bank = makeBank([answer, untilRecorded("label")])
   const reservation = Effect.andThen(untilTrue(() => bank.sent.length > 0), failOnce())
   // Under `SuspendOnFailure`, the failure of an ordinary activity would not reach the function.
@@ -335,9 +334,9 @@ const runAbandonedCharge = Effect.fnUntraced(function*(answer: Answer) {
     find: () => Effect.succeedNone,
     compensate: () => Effect.void
   }).pipe(Effect.mapBoth({ onFailure: String, onSuccess: String }))
-  const parcel = concurrently(step(log, "pack", untilRecorded("reserve")), step(log, "label", untilRecorded("pack")))
+  const parcel = concurrently(step([], "pack", untilRecorded("reserve")), step([], "label", untilRecorded("pack")))
   yield* runUntilStopped(concurrently(concurrently(bank.charge, reserve), parcel))
-  return { ...bank, log }
+  return bank
 })
 
 workflowSuite("retries of a request whose caller was interrupted before the answer", (test) => {
@@ -362,18 +361,43 @@ workflowSuite("retries of a request whose caller was interrupted before the answ
     })
   )
 
-  for (const answer of ["accepted", "declined", "lost"] as const) {
+  test(
+    "a retry that keeps the interruption keeps a late refusal, and does not send the request again",
+    Effect.gen(function*() {
+      const { sent } = yield* runAbandonedCharge("declined")
+      yield* Effect.andThen(retry({ from: "label" }), untilStatus("stopped"))
+      // An ordinary interrupt would not end an execution whose replay has left its history.
+      yield* cancel
+      assert.lengthOf(sent, 1)
+    })
+  )
+
+  for (const answer of ["accepted", "lost"] as const) {
     test(
-      `a retry that keeps the interruption keeps the late answer, and does not send the request again (${answer})`,
+      `a retry that keeps the interruption is refused if the request may be in effect (${answer})`,
       Effect.gen(function*() {
-        const { charged, log, sent } = yield* runAbandonedCharge(answer)
-        yield* Effect.andThen(retry({ from: "label" }), untilStatus("stopped"))
-        assert.strictEqual(log.filter((name) => name === "label").length, 2)
+        const { charged } = yield* runAbandonedCharge(answer)
+        assert.propertyVal(yield* Effect.flip(retry({ from: "label" })), "reason", "request")
         yield* cancel
-        assert.deepStrictEqual([sent.length, charged.size], [1, 0])
+        assert.strictEqual(charged.size, 0)
       })
     )
   }
+
+  test(
+    "once a deploy has removed the cause of the interruption, the retry begins at the refusal",
+    Effect.gen(function*() {
+      const { charge, charged } = makeBank(["declined", untilRecorded("reserve")])
+      let isFixed = false
+      const reserve = Effect.tap(step([], "reserve"), () => isFixed ? Effect.void : Effect.die("bug"))
+      yield* runUntilStopped(concurrently(charge, reserve))
+      isFixed = true
+      yield* Effect.andThen(Effect.flatMap(Flow.executionId({ n: 1 }), (id) => Flow.resume(id)), untilStatus("stopped"))
+      assert.deepInclude(yield* retry(), { from: "charge", kept: ["reserve"] })
+      yield* result
+      assert.strictEqual(charged.size, 1)
+    })
+  )
 
   test(
     "a request that was refused after its caller's timeout is sent again by a retry",

@@ -193,6 +193,9 @@ class Attempts {
     const request = Effect.onExit(this.#activity, (exit) => Effect.sync(() => this.#keep(exit)))
     return Effect.acquireUseRelease(Effect.forkChild(request, { startImmediately: true }), Fiber.join, (fiber) => {
       const wait = run.loop.waits.get(key)
+      const abandonment = abandonmentOf(this.#name, number)
+      // An earlier run may have abandoned the attempt because of a defect that has since been fixed.
+      if (wait === undefined) run.loop.reviseNote(abandonment, undefined)
       // Without a wait, no request is open. The attempt may instead be blocked on a result that no longer decodes.
       if (wait === undefined) return Fiber.interrupt(fiber)
       if (!this.#hasFirstAttempt || !mayHaveStarted(run, wait)) {
@@ -202,7 +205,7 @@ class Attempts {
       }
       // A run that an operator has given up may have left its history here, and then never starts the attempt.
       if (run.isGivenUp && run.loop.isPastHistory) return Fiber.interrupt(fiber)
-      run.loop.note(abandonmentOf(this.#name, run.loop.position), run.loop.position)
+      run.loop.reviseNote(abandonment, run.loop.position)
       return Effect.asVoid(Fiber.await(fiber))
     })
   }

@@ -227,7 +227,8 @@ export class EventLoop {
 
   /** Returns the key of the activity that has received an event in any run, or awaits it. */
   activityOf(key: string): string | undefined {
-    return this.marks.noted.get(key) ?? this.waits.get(unorderedSlot(key))?.within
+    const place = this.marks.noted.get(key)
+    return typeof place === "string" ? place : this.waits.get(unorderedSlot(key))?.within
   }
 
   /**
@@ -237,6 +238,12 @@ export class EventLoop {
   note(key: string, place?: string | number): void {
     if (this.marks.noted.has(key) || this.isDropped) return
     this.marks.add(place === undefined ? [key, "noted"] : [key, "noted", place])
+  }
+
+  /** Adds or moves a note on which two runs can disagree. Without `place`, it withdraws the note. */
+  reviseNote(key: string, place: number | undefined): void {
+    if (this.marks.noted.get(key) === place || this.isDropped) return
+    this.marks.add(place === undefined ? [key, "discarded"] : [key, "noted", place])
   }
 
   /** Blocks the current fiber until an event is delivered. Fibers that await the same key share the first one's source. */

@@ -63,8 +63,8 @@ export class Marks {
   readonly cancelled = new Set<string>()
   /** The ids of the waits that earlier runs have marked as awaited. Unlike `awaited`, it outlasts a cut, as do the kept events. */
   readonly awaitedEarlier = new Set<string>()
-  /** The keys of the notes, each with the key of its enclosing activity, if it has one. */
-  readonly noted = new Map<string, string | undefined>()
+  /** The keys of the notes, each with its `place`, if it has one. */
+  readonly noted = new Map<string, string | number | undefined>()
   /** The ids of the waits that the replay has yet to open, or has cancelled although an earlier run did not. */
   readonly missing = new Set<string>()
   /** The end of the function in an earlier run, until the replay has reached it. */
@@ -143,13 +143,14 @@ export class Marks {
     this.count++
     this.isSealed = fact === "sealed"
     if (typeof fact === "number") this.pending.set(id, { id, index, at: fact, isQueued: detail === true })
-    else if (fact === "noted") this.noted.set(id, typeof detail === "string" ? detail : undefined)
+    else if (fact === "noted") this.noted.set(id, detail)
     else if (fact === "awaited") this.awaited.add(id)
     else if (fact === "cancelled") {
       this.pending.delete(id)
       this.cancelled.add(id)
     } else if (fact === "discarded") {
       for (const ids of [this.pending, this.awaited, this.awaitedEarlier, this.cancelled, this.missing]) ids.delete(id)
+      this.noted.delete(id)
     } else if (fact === "cut") {
       this.awaited.clear()
       this.missing.clear()

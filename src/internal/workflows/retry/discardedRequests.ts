@@ -5,14 +5,13 @@
  * A request that may have been sent has an entry with the time of its first attempt (`storage/firstAttempts.ts`), and a
  * step for each attempt that has ended (`activities/requests.ts`). A request that was never sent has neither.
  */
-import * as Predicate from "effect/Predicate"
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { toFunctionKey } from "../activities/idempotencyKeys.ts"
 import { firstAttemptOf } from "../storage/firstAttempts.ts"
 import * as Layout from "../storage/layout.ts"
-import { causeOf, hasSucceeded, isDiscardedBy, type Recorded } from "./fromStep.ts"
+import { hasSucceeded, isDiscardedBy, isRefusal, type Recorded } from "./fromStep.ts"
 
 export interface DiscardedRequest {
   readonly name: string
@@ -21,10 +20,6 @@ export interface DiscardedRequest {
   /** A `refused` request has had no effect. An `unanswered` one may have had its effect. */
   readonly outcome: "succeeded" | "refused" | "unanswered"
 }
-
-const isRefusal = (step: Layout.Entry | undefined): boolean =>
-  causeOf(step)?.every((reason) => reason._tag === "Fail" && !Predicate.isTagged(reason.error, "UnansweredAttempt")) ===
-    true
 
 /** A request that keeps all its steps stays, because a replay must reach them. One without a step need not be reached. */
 export const listDiscardedRequests = (

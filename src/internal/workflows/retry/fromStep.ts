@@ -22,12 +22,14 @@
  * 2. No process is running the execution, so its history changes only by signals, which the cut does not depend on.
  * 3. If the writes do not fit one transaction, the state row stores the cut, and the next run makes them before it replays.
  *    They can be repeated after a crash, because the marks, from which they follow, are changed last.
- * 4. An abandonment counts as the cancellation of its request. If it precedes the cut, the request's late result stays too.
- *    A replay would otherwise send a request that nobody wants, or not wait for it and so leave the order of the kept events.
+ * 4. An abandonment counts as the cancellation of its attempt. If it precedes the cut, a late refusal stays too. The request
+ *    would otherwise count as never sent, so a replay would not wait for it, and would leave the order of the kept events.
+ *    Any other late result may have an effect, and must not stay without its mark, because no replay would have to reach it.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
+import * as Predicate from "effect/Predicate"
 import * as Tuple from "../../../Tuple.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { BACKOFF_PREFIX, DURABLE_QUEUE_PREFIX, RACE_PREFIX, SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
@@ -105,11 +107,13 @@ const decodeHistory = Effect.fnUntraced(
     // them. Here, such a step keeps its place until it has run again.
     const placed = stored.filter(({ key, mark }) => key !== "" && mark[1] !== "awaited" && mark[1] !== "discarded")
     const latest = new Map(placed.map(({ index, key }) => [key, index]))
-    const isLive = ({ index, key, mark: [id] }: Event) =>
-      index > (discardedAt.get(id) ?? -1) || index === latest.get(key)
-    // An abandonment no longer counts once the step that has caused it has run again.
-    const replaced = new Set(placed.filter((event) => !isLive(event)).map(({ index }) => index))
-    const events = placed.filter((event) => !replaced.has(isAbandonment(event) ? positionOf(event) : event.index))
+    const isLive = (event: Event) => {
+      const isDiscarded = event.index < (discardedAt.get(event.mark[0]) ?? -1)
+      const isLatest = event.index === latest.get(event.key)
+      // A later run can move or withdraw the note of an abandonment.
+      return isAbandonment(event) ? isLatest && !isDiscarded : isLatest || !isDiscarded
+    }
+    const events = placed.filter(isLive)
     return { entries, events: events.sort((a, b) => positionOf(a) - positionOf(b)), stored }
   }
 )
@@ -152,6 +156,11 @@ export const hasSucceeded = (entry: Layout.Entry | undefined): boolean =>
 export const hasError = (entry: Layout.Entry | undefined): boolean =>
   causeOf(entry)?.some(({ _tag }) => _tag === "Fail") === true
 
+/** Returns whether an attempt of a `compensable` request has ended with a refusal, so that it has had no effect. */
+export const isRefusal = (step: Layout.Entry | undefined): boolean =>
+  causeOf(step)?.every((reason) => reason._tag === "Fail" && !Predicate.isTagged(reason.error, "UnansweredAttempt")) ===
+    true
+
 export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> => {
   const keys = [...entries.keys(), ...stored.map(({ key }) => key).filter((key) => key !== "")]
   return [...new Set(keys.flatMap((key) => nameOf(key) ?? []))]
@@ -162,11 +171,9 @@ const withinOf = ({ mark }: Event): string | undefined => typeof mark[2] === "st
 
 const isCancellation = (event: Event): boolean => event.mark[1] === "cancelled" || isAbandonment(event)
 
-/** Returns a test for the keys of the attempts of those requests that `events` have abandoned. */
-const isAbandonedIn = (events: ReadonlyArray<Event>): (key: string) => boolean => {
-  const names = new Set(events.filter(isAbandonment).map(({ key }) => nameOf(key)))
-  return (key) => kindOf(key) === "step" && names.has(nameOf(key))
-}
+/** Returns the keys of the steps that are abandoned in `events`. */
+const listAbandoned = (events: ReadonlyArray<Event>): ReadonlySet<string> =>
+  new Set(events.filter(isAbandonment).map(({ key }) => key.replace("abandonment", "step")))
 
 /** Returns the index of an event, or that of its cause if it is a cancellation or a patch. */
 const toDelivery = ({ events }: Recorded, index: number): number => {
@@ -218,7 +225,7 @@ export const findFailedStep = (
 ): { readonly name: string; readonly isCause: boolean; readonly isLatest: boolean } | undefined => {
   const { entries, events, stored } = history
   const awaitedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "awaited" ? [[mark[0], index]] : []))
-  const isAbandoned = isAbandonedIn(events)
+  const abandoned = listAbandoned(events)
   let lastOpenedAt = -1
   const succeeded = new Set<string>()
   const cancelled = new Set<string>()
@@ -228,7 +235,7 @@ export const findFailedStep = (
     const entry = entries.get(key)
     if (name === undefined || name.startsWith(BACKOFF_PREFIX) || entry?.isOwn) continue
     // The function has not received this failure, so it cannot be the cause.
-    if (isAbandoned(key) && !hasSucceeded(entry)) continue
+    if (abandoned.has(key) && !hasSucceeded(entry)) continue
     // An activity that has failed under `SuspendOnFailure` has no entry, and the activities around it have not ended.
     const isUnendedActivity = entry === undefined && kindOf(key) === "step"
     const isInScope = withinOf(events[index]!) === within || (within === undefined && isUnendedActivity)
@@ -276,7 +283,7 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
   for (const { key, mark } of events.slice(cut)) {
     if (mark[1] !== "cancelled" && !entries.get(key)?.isOwn) kept.delete(key)
   }
-  const isAbandoned = isAbandonedIn(events.slice(0, cut))
+  const abandoned = listAbandoned(events.slice(0, cut))
   return (key: string): boolean => {
     const [kind, name] = Layout.fromEventKey(key)
     const entry = entries.get(key)
@@ -286,7 +293,8 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
     if (kind === "clock") return entry?.ordinal === undefined && !kept.has(Layout.toEventKey(["deferred", name]))
     const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload"
     const isResult = (kind === "child" || isQueueResult(key)) && causeOf(entry) === undefined
-    return !kept.has(key) && !isInput && !isResult && !isAbandoned(key)
+    const isLateRefusal = abandoned.has(key) && isRefusal(entry)
+    return !kept.has(key) && !isInput && !isResult && !isLateRefusal
   }
 }
 

@@ -197,11 +197,8 @@ export const COMPENSATION = toEventKey(["compensation"])
 /** Like `COMPENSATION`, for an attempt of an activity that has failed and has compensations of its own. */
 export const compensationOf = (name: string, attempt: number): string => toEventKey(["compensation", name, attempt])
 
-/**
- * The key of the note that the caller of a `compensable` request was interrupted while an attempt was open. `cause` is
- * the index of the event that has led to this.
- */
-export const abandonmentOf = (name: string, cause: number): string => toEventKey(["abandonment", name, cause])
+/** The key of the note that the caller of a `compensable` request was interrupted while this attempt was open. */
+export const abandonmentOf = (name: string, attempt: number): string => toEventKey(["abandonment", name, attempt])
 
 const KIND_NAMES: Partial<Record<Path[0], string>> = { step: "activity", value: "operation" }
 
