@@ -1,6 +1,6 @@
 /** Tests the report of a step whose name an execution uses twice. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Fiber, Layer, Schedule } from "effect"
+import { type Duration, Effect, Fiber, Layer, Schedule } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
@@ -146,14 +146,16 @@ for (const [reason, stopDuring] of Object.entries(stops)) {
   }
 }
 
-const laterEvents: Record<string, (work: Body) => Body> = {
-  "its timeout": (work) => Effect.orDie(Effect.timeout(work, "15 seconds")),
-  "the failure of a parallel activity": (work) =>
-    concurrently(step([], "ship", Effect.delay(Effect.fail("sold out"), "4 seconds")), work)
+const failsAfter = (delay: Duration.Input) => step([], "ship", Effect.delay(Effect.fail("sold out"), delay))
+
+const rivals: Record<string, (work: Body) => Body> = {
+  "its later timeout": (work) => Effect.orDie(Effect.timeout(work, "15 seconds")),
+  "a later failure in another branch": (work) => concurrently(failsAfter("4 seconds"), work),
+  "an earlier failure in another branch": (work) => concurrently(work, failsAfter("1 second"))
 }
 
-for (const [event, beside] of Object.entries(laterEvents)) {
-  it.effect(`an activity that has ended during a stop, before ${event}, is compensated`, () =>
+for (const [event, beside] of Object.entries(rivals)) {
+  it.effect(`an activity that has succeeded during a stop is compensated despite ${event}`, () =>
     Effect.gen(function*() {
       const log: Array<string> = []
       const work = beside(undoable(log, "pay", Effect.sleep("2 seconds")))

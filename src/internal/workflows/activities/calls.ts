@@ -123,8 +123,12 @@ export class Calls {
     const { history, loop } = this.#run
     return Effect.withFiber(({ context }) => {
       const hasResult = (wait: Wait) => wait.generation === 0 && history.get(path) !== undefined
-      const start = (wait: Wait) =>
-        hasResult(wait) ? loop.complete(wait, history.get(path)!.at) : this.#fork(caller, wait, path, context, body)
+      const start = (wait: Wait) => {
+        if (!hasResult(wait)) return this.#fork(caller, wait, path, context, body)
+        const { at, value } = history.get(path)!
+        // A stored failure comes after the stored successes. It would otherwise cancel them, without their compensations.
+        loop.complete(wait, Predicate.isTagged(value, "Failure") ? this.#run.now : at)
+      }
       const wait = this.#wait(path, { kind: "call", ...placeOf(caller), prepare, start, hasResult })
       return Effect.map(wait, () => history.get(path)?.value)
     })

@@ -128,6 +128,8 @@ export class EventLoop {
   /** The open waits, and the calls among them that have not started. */
   readonly waits = new Map<string, Wait>()
   readonly unstarted = new Set<Wait>()
+  /** The calls that were opened with a stored result, until the driver takes them. */
+  readonly withResult: Array<Wait> = []
   /** The keys of the calls that start only once their mark is durable, so that every later run must reach them. */
   readonly markedFirst = new Set<string>()
   /** Number of open waits of each kind. A wait that an earlier run has cancelled counts only under `cancelled`. */
@@ -499,8 +501,10 @@ export class EventLoop {
     const arrival = this.#arrivals.get(key)
     const deadline = source.deadline ?? this.#deadlines.get(key)
     if (recorded !== undefined) this.#deliverable.add({ index: recorded.index, wait })
-    else if (wait.kind === "call") this.unstarted.add(wait)
-    else if (arrival !== undefined) this.#signals.add({ at: arrival.at, ordinal: arrival.ordinal, wait })
+    else if (wait.kind === "call") {
+      this.unstarted.add(wait)
+      if (wait.hasResult?.(wait)) this.withResult.push(wait)
+    } else if (arrival !== undefined) this.#signals.add({ at: arrival.at, ordinal: arrival.ordinal, wait })
     if (recorded === undefined && deadline !== undefined) this.#timers.add({ at: deadline, wait })
     return wait
   }

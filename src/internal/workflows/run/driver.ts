@@ -282,7 +282,7 @@ class Driver {
     const { calls, history, loop } = this.#run
     // The results that `#leave` has stored compete with the other events by their times. If a later timeout or interrupt
     // came first, it would cancel a call that has succeeded, and `withCompensation` would not undo that call.
-    this.#start([...loop.unstarted].filter((wait) => wait.hasResult?.(wait)))
+    this.#start(loop.withResult.splice(0))
     const isHeld = loop.fibers.isBusy
     // A run that has given up its replay receives no signal or timer until the interrupt has ended its function.
     const takesSignals = !isHeld && (!this.#run.hasLeftHistory || this.#run.isFinalizing)
