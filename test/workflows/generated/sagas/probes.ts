@@ -11,11 +11,20 @@ export type RetryOptions = Parameters<typeof Admin.workflows.retry>[2] & {}
 
 /** Runs a real retry, and rolls it back. A dry run would not be refused. */
 const tryRetry = (execution: string, options: RetryOptions) =>
-  Admin.workflows.retry(workflowOf(execution)._tag, execution, options).pipe(
-    Effect.flatMap((plan) => Effect.fail({ _tag: "Accepted", plan } as const)),
-    Tenant.transact,
-    Effect.flip
-  )
+  Effect.gen(function*() {
+    const workflow = workflowOf(execution)._tag
+    const readSteps = Effect.map(Admin.workflows.get(workflow, execution), ({ steps }) => steps.items)
+    const before = yield* readSteps
+    const plan = yield* Admin.workflows.retry(workflow, execution, options)
+    const after = yield* readSteps
+    // A request that keeps all its recorded attempts is not discarded, even if the plan repeats a cancelled attempt.
+    const keepsAttempts = (name: string) => {
+      const [old, kept] = [before, after].map((steps) => steps.filter((step) => step.name === name).length)
+      return old! > 0 && kept === old
+    }
+    const repeated = plan.repeated.map(({ name }) => name).filter((name) => !keepsAttempts(name))
+    return yield* Effect.fail({ _tag: "Accepted", discarded: [options.from, ...repeated] } as const)
+  }).pipe(Tenant.transact, Effect.flip)
 
 const hasCompensated = (journal: Journal, execution: string): boolean =>
   has(journal.filter((entry) => entry.execution === execution), "find", "undo")
@@ -31,7 +40,7 @@ export const probeRetries = Effect.fnUntraced(function*(saga: Saga, journal: Jou
   for (const from of [undefined, ...succeeded, ...unanswered]) {
     for (const force of isOver ? [true] : [true, false]) {
       const outcome = yield* tryRetry(execution, { from, force })
-      const discarded = outcome._tag === "Accepted" ? [from, ...outcome.plan.repeated.map(({ name }) => name)] : []
+      const discarded = outcome._tag === "Accepted" ? outcome.discarded : []
       const isFinal = isOver && status === "failed" && outcome._tag === "OperationRefused" &&
         outcome.reason !== "status"
       violations.push(...listViolated(`a retry of ${execution} from ${from}`, {
