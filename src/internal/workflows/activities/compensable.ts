@@ -194,10 +194,12 @@ class Attempts {
     return Effect.acquireUseRelease(Effect.forkChild(request, { startImmediately: true }), Fiber.join, (fiber) => {
       const wait = run.loop.waits.get(key)
       const abandonment = abandonmentOf(this.#name, number)
-      // An earlier run may have abandoned the attempt because of a defect that has since been fixed.
-      if (wait === undefined) run.loop.reviseNote(abandonment, undefined)
       // Without a wait, no request is open. The attempt may instead be blocked on a result that no longer decodes.
-      if (wait === undefined) return Fiber.interrupt(fiber)
+      if (wait === undefined) {
+        // An earlier run may have abandoned the attempt because of a defect that has since been fixed.
+        run.loop.reviseNote(abandonment, undefined)
+        return Fiber.interrupt(fiber)
+      }
       if (!this.#hasFirstAttempt || !mayHaveStarted(run, wait)) {
         // The commit of the entry has found the interrupt, so nothing was sent after all.
         if (isFirst) run.history.remove(firstAttemptOf(this.#name))

@@ -23,7 +23,8 @@ const tryRetry = (execution: string, options: RetryOptions) =>
       return old! > 0 && kept === old
     }
     const repeated = plan.repeated.map(({ name }) => name).filter((name) => !keepsAttempts(name))
-    return yield* Effect.fail({ _tag: "Accepted", discarded: [options.from, ...repeated] } as const)
+    const discarded = [options.from, ...repeated]
+    return yield* Effect.fail({ _tag: "Accepted", discarded } as const)
   }).pipe(Tenant.transact, Effect.flip)
 
 const hasCompensated = (journal: Journal, execution: string): boolean =>
