@@ -126,7 +126,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "store/transaction/identities.ts",
     text: "identitiesOf(tx).next(creation)",
     replacement: `new IdentitySource(tx.transactionId, identitiesOf(tx).next(creation)).next(creation)`,
-    seeds: [166],
+    seeds: [266],
     features: ["durable actions", "timers"],
     problem: /was charged 2 times/
   },
@@ -145,7 +145,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/core/deadLetters/attempts.ts",
     text: "server.keys.onRemove(tx, message)",
     replacement: "",
-    seeds: [21, 58, 285],
+    seeds: [1728],
     features: ["idempotency keys"],
     problem: /is listed as queued/
   }
