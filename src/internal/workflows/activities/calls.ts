@@ -268,7 +268,7 @@ export class Calls {
       this.open.delete(call)
       if (isActivity) this.hasLastActivityFailed = Predicate.isTagged(value, "Failure")
       // An `activityTx` has recorded its step, and the first value of a name stays.
-      if (value === undefined || (wait.generation === 0 && run.history.get(path) !== undefined)) return
+      if (value === undefined || wait.hasResult?.(wait)) return
       run.history.put(path, { at, startedAt, value })
       if (path[0] === "step") run.history.stageUpdate((tx, lease) => this.#countStep(tx, lease))
     }

@@ -131,8 +131,9 @@ export const readHistory = (tx: Attempt, address: Layout.Address, state: Layout.
 
 /** Returns the name under which tools show the step of an event, or `undefined` if it is not a step. */
 export const nameOf = (key: string): string | undefined => {
-  const isStep = ["step", "deferred", "clock", "child", "abandonment"].includes(kindOf(key))
-  return isStep ? toStepName(Layout.fromEventKey(key)[1] as string) : undefined
+  const [kind, name] = Layout.fromEventKey(key)
+  const isStep = ["step", "deferred", "clock", "child", "abandonment"].includes(kind)
+  return isStep ? toStepName(name as string) : undefined
 }
 
 const isTimer = (key: string): boolean => key.startsWith(`["deferred","${SLEEP_PREFIX}`)
