@@ -843,7 +843,7 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  *
  * - It succeeds with the value of `send`.
  * - It fails with an error that matches `refusal`, if the request was sent only once. After an unanswered attempt or a
- *   crash, a refusal proves nothing about the earlier attempt, and counts as no answer.
+ *   crash, a refusal proves nothing about the earlier attempt. It counts as no answer, and `send` is not repeated again.
  * - It fails with `NoAnswer`. Any other failure of `send`, and its timeout, count as no answer, and `send` is repeated with
  *   the same key on the schedule `retry`. `Jobs.RetryAfter` lengthens a delay, and `Jobs.PermanentFailure` ends the
  *   repetitions. Providers forget keys, so `send` is never repeated more than 12 hours after its first attempt.
@@ -852,8 +852,8 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  *
  * - If a value is recorded, it calls `compensate` with that value.
  * - If nothing was sent, or the call has failed with a refusal, it does nothing.
- * - Otherwise it waits for `settleTime`, calls `find`, and calls `compensate` with what was found. If nothing was found,
- *   it logs a warning with the key.
+ * - Otherwise it waits for `settleTime`, which is five minutes by default. It then calls `find`, and calls `compensate`
+ *   with what was found. If nothing was found, it logs a warning with the key.
  *
  * A failure of `find` or `compensate` stops the execution, which is then listed as a problem. The callback is tried again
  * with a backoff, and the execution continues by itself once it succeeds. After 12 hours, or after a

@@ -124,8 +124,7 @@ const nonAnswers: Record<string, readonly [Answer, lastFailure: RegExp]> = {
   "an exception": [Effect.die(new TypeError("fetch failed")), /fetch failed/],
   "a timeout": [Effect.never, /send has not ended within its timeout of 30000 ms/],
   "an interruption of its own": [Effect.interrupt, /interrupt/i],
-  "a value that does not fit the schema": [Effect.succeed(7), /the answer to the request "charge" cannot be encoded/],
-  "a refusal that follows an unanswered attempt": [inTurn(down, declined), /Declined.*proves nothing/]
+  "a value that does not fit the schema": [Effect.succeed(7), /the answer to the request "charge" cannot be encoded/]
 }
 
 for (const [failure, [answer, lastFailure]] of Object.entries(nonAnswers)) {
@@ -148,13 +147,35 @@ for (const [failure, [answer, lastFailure]] of Object.entries(nonAnswers)) {
 }
 
 test(
-  "a refusal after a crash counts as no answer",
+  "a refusal that follows an unanswered attempt is the last attempt, and counts as no answer",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = inTurn(down, declined)
+    yield* run(bank.charge())
+    const error = yield* errorAfter("15 minutes")
+    assert.instanceOf(error, DgenWorkflow.NoAnswer)
+    assert.match(error.message, /Declined.*proves nothing/)
+    assert.deepStrictEqual(bank.log, ["send at 0", "send at 0", "find at 5", "compensate found receipt at 5"])
+  })
+)
+
+test(
+  "a refusal after a crash is the last attempt, and counts as no answer",
   Effect.fnUntraced(function*(bank) {
     bank.send = inTurn(Effect.never, declined)
-    const order = bank.charge({ retry: Schedule.recurs(0) })
-    yield* Effect.andThen(Effect.flatten(run(order)), deploy(order))
-    assert.instanceOf(yield* errorAfter("3 minutes"), DgenWorkflow.NoAnswer)
-    assert.deepStrictEqual(bank.log, ["send at 0", "send at 0", "find at 2", "compensate found receipt at 2"])
+    yield* Effect.andThen(Effect.flatten(run(bank.charge())), deploy(bank.charge()))
+    assert.instanceOf(yield* errorAfter("15 minutes"), DgenWorkflow.NoAnswer)
+    assert.deepStrictEqual(bank.log, ["send at 0", "send at 0", "find at 5", "compensate found receipt at 5"])
+  })
+)
+
+test(
+  "a charge that the provider's client sends again by itself, after a refused repetition, is found and refunded",
+  Effect.fnUntraced(function*(bank) {
+    // The client of the first attempt ignores the timeout, and its third try ends 240 seconds after its first began.
+    bank.send = inTurn(Effect.never, declined)
+    bank.find = Effect.map(Clock.currentTimeMillis, (now) => now < 240_000 ? Option.none() : Option.some("receipt"))
+    yield* Effect.andThen(run(bank.charge()), errorAfter("15 minutes"))
+    assert.deepStrictEqual([bank.count("send"), bank.count("compensate")], [2, 1])
   })
 )
 
@@ -177,7 +198,7 @@ test(
     )
     yield* run(bank.charge())
     assert.instanceOf(yield* errorAfter("1 hour"), DgenWorkflow.NoAnswer)
-    assert.deepStrictEqual(bank.log, ["send at 0", "send at 20", "find at 22", "compensate found receipt at 22"])
+    assert.deepStrictEqual(bank.log, ["send at 0", "send at 20", "find at 25", "compensate found receipt at 25"])
   })
 )
 
@@ -197,11 +218,11 @@ test(
     bank.send = Effect.never
     bank.find = Effect.map(
       Clock.currentTimeMillis,
-      (now) => now < 140_000 ? Option.none() : Option.some("late receipt")
+      (now) => now < 320_000 ? Option.none() : Option.some("late receipt")
     )
     yield* Effect.andThen(run(bank.charge()), interrupt())
-    assert.strictEqual((yield* after("3 minutes")).status, "interrupted")
-    assert.deepStrictEqual(bank.log, ["send at 0", "find at 2", "compensate late receipt at 2"])
+    assert.strictEqual((yield* after("6 minutes")).status, "interrupted")
+    assert.deepStrictEqual(bank.log, ["send at 0", "find at 5", "compensate late receipt at 5"])
   })
 )
 
@@ -234,7 +255,7 @@ test(
     const quote = Activity.make({ name: "quote", execute: Effect.void })
     yield* run(Effect.andThen(quote, bank.charge()))
     yield* Effect.andThen(Admin.workflows.stopAll("Order", "quote"), interrupt(true))
-    assert.strictEqual((yield* after("4 minutes")).status, "interrupted")
+    assert.strictEqual((yield* after("7 minutes")).status, "interrupted")
     assert.deepStrictEqual([bank.count("send"), bank.count("compensate found receipt")], [1, 1])
   })
 )
@@ -279,7 +300,7 @@ test(
       compensate: () => use("compensate"),
       retry: Schedule.recurs(0)
     })
-    yield* Effect.andThen(run(Effect.provideService(charge, Bank, log)), errorAfter("3 minutes"))
+    yield* Effect.andThen(run(Effect.provideService(charge, Bank, log)), errorAfter("6 minutes"))
     assert.deepStrictEqual(log, ["send", "find", "compensate"])
   })
 )
@@ -302,7 +323,7 @@ for (const [callback, all] of [["find", { ...failures, ...lookupFailures }], ["c
       Effect.fnUntraced(function*(bank) {
         const healthy = bank[callback]
         Object.assign(bank, { send: down, [callback]: answer })
-        yield* Effect.andThen(run(bank.charge({ retry: Schedule.recurs(0) })), TestClock.adjust("10 minutes"))
+        yield* Effect.andThen(run(bank.charge({ retry: Schedule.recurs(0) })), TestClock.adjust("13 minutes"))
         assert.include((yield* Admin.tenants.problems()).items[0]?.error, `the compensation of "charge"`)
         bank[callback] = healthy
         yield* errorAfter("6 minutes")
@@ -321,8 +342,8 @@ for (const [when, first] of Object.entries({ "after a failure": down, "after a c
     Effect.fnUntraced(function*(bank) {
       bank.send = inTurn(first, Effect.succeed("second receipt"))
       yield* Effect.all([Effect.flatten(run(bank.charge())), TestClock.adjust("2 days"), deploy(bank.charge())])
-      assert.match(String(yield* errorAfter("3 minutes")), first === down ? /503.*12 hours/ : /crash.*12 hours/)
-      assert.deepStrictEqual(bank.log, ["send at 0", "find at 2882", "compensate found receipt at 2882"])
+      assert.match(String(yield* errorAfter("6 minutes")), first === down ? /503.*12 hours/ : /crash.*12 hours/)
+      assert.deepStrictEqual(bank.log, ["send at 0", "find at 2885", "compensate found receipt at 2885"])
     })
   )
 }

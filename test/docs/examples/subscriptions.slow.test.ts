@@ -225,7 +225,7 @@ scenario("a charge whose answer was lost is not repeated a day later, and an int
   assert.strictEqual(refusal._tag, "OperationRefused")
   assert.lengthOf(provider.requests, 1)
   yield* Tenant.transact(DgenWorkflow.interruptTx(Invoice, id))
-  yield* runFor(App, "5 minutes")
+  yield* runFor(App, "6 minutes")
   assert.deepStrictEqual([yield* historyOf(ada), provider.charged()], [["subscribed", "unpaid"], 0])
 })
 

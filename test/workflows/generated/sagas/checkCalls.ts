@@ -8,6 +8,7 @@ import {
   historyOf,
   HOUR,
   isCall,
+  isRefused,
   isRefusedAtOnce,
   MINUTE,
   openSends,
@@ -19,7 +20,7 @@ import { MESSAGES } from "./provider.ts"
 import { PLAIN_TIMEOUT_MILLIS } from "./workflows.ts"
 
 const REPEAT_LIMIT_MILLIS = 12 * HOUR
-const [DEFAULT_TIMEOUT_MILLIS, DEFAULT_SETTLE_MILLIS] = [30_000, 2 * MINUTE]
+const [DEFAULT_TIMEOUT_MILLIS, DEFAULT_SETTLE_MILLIS] = [30_000, 5 * MINUTE]
 
 /** Virtual time also advances while the process is busy. */
 const TOLERANCE_MILLIS = 100
@@ -47,6 +48,8 @@ const rulesOfSend = (call: Call, { before, isCalm }: Context): Rules => ({
   "was sent again after NoAnswer, without force": has(since(before, "force"), "noAnswer"),
   "was sent again after a final refusal": has(since(before, "force", "retry"), "refusal") ||
     (isCalm && hasFinalRefusal(before)),
+  "was sent again after a refused repetition": isCalm && openSends(before).length > 1 &&
+    isRefused(openSends(before).at(-1)!),
   "was sent again after more than twelve hours": isTooLate(call, openSends(before))
 })
 
@@ -90,7 +93,7 @@ const rulesOfReport = ({ kind, message }: Report, { before, isCalm, request }: C
   if (kind !== "noAnswer" || !isCalm || sends.length === 0) return {}
   const { millis = 0, times = 1 } = request!.retry ?? {}
   const lastMessage = (MESSAGES as Record<string, string>)[sends.at(-1)!.answer] ?? ""
-  const endsWithSchedule = times * millis < REPEAT_LIMIT_MILLIS
+  const endsWithSchedule = times * millis < REPEAT_LIMIT_MILLIS && !isRefused(sends.at(-1)!)
   // A retry from a parallel step keeps the attempts before that step, and they still count for the schedule.
   const attempts = callsOf(before, "send").length
   return {

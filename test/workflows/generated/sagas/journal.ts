@@ -51,8 +51,9 @@ export const since = (entries: Entries, ...kinds: Array<Entry["kind"]>): Entries
 export const historyOf = (journal: Entries, execution: string, name: string): Entries =>
   journal.filter((entry) => entry.execution === execution && (entry.name ?? name) === name)
 
-export const isRefusedAtOnce = (sends: ReadonlyArray<Call>): boolean =>
-  sends.length === 1 && sends[0]!.answer === "declined" && sends[0]!.end === "failed"
+export const isRefused = ({ answer, end }: Call): boolean => answer === "declined" && end === "failed"
+
+export const isRefusedAtOnce = (sends: ReadonlyArray<Call>): boolean => sends.length === 1 && isRefused(sends[0]!)
 
 /**
  * Returns the sends of a node that still count. A forced retry starts afresh, and so does any retry after a final refusal.
@@ -61,21 +62,21 @@ export const isRefusedAtOnce = (sends: ReadonlyArray<Call>): boolean =>
 const followSends = (history: Entries) => {
   let sends: Array<Call> = []
   let hasDiscardedUnanswered = false
-  const isRefused = () => !hasDiscardedUnanswered && isRefusedAtOnce(sends)
+  const isFinal = () => !hasDiscardedUnanswered && isRefusedAtOnce(sends)
   for (const entry of history) {
-    if (entry.kind === "force") hasDiscardedUnanswered ||= sends.length > 0 && !isRefused()
-    if (entry.kind === "force" || (entry.kind === "retry" && isRefused())) sends = []
+    if (entry.kind === "force") hasDiscardedUnanswered ||= sends.length > 0 && !isFinal()
+    if (entry.kind === "force" || (entry.kind === "retry" && isFinal())) sends = []
     else if (entry.kind === "send") sends.push(entry)
   }
-  return { sends, isRefused: isRefused() }
+  return { sends, isFinal: isFinal() }
 }
 
 export const openSends = (history: Entries): ReadonlyArray<Call> => followSends(history).sends
 
-export const hasFinalRefusal = (history: Entries): boolean => followSends(history).isRefused
+export const hasFinalRefusal = (history: Entries): boolean => followSends(history).isFinal
 
 /** Whether a request was sent, and the engine can know neither its result nor that it was refused. */
 export const isUnanswered = (history: Entries): boolean => {
-  const { isRefused, sends } = followSends(history)
-  return sends.length > 0 && !isRefused && sends.every(({ end }) => end !== "answered")
+  const { isFinal, sends } = followSends(history)
+  return sends.length > 0 && !isFinal && sends.every(({ end }) => end !== "answered")
 }

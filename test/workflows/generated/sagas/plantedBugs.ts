@@ -55,9 +55,16 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   {
     name: "the refusal of a repetition is final",
     file: "workflows/activities/requests.ts",
-    text: "if (!isRepetition) return",
-    replacement: "return",
+    text: "isRefused && !isRepetition ?",
+    replacement: "isRefused ?",
     violation: /refusal that proves nothing/
+  },
+  {
+    name: "a request is sent again after the refusal of a repetition",
+    file: "workflows/activities/requests.ts",
+    text: "isLast: isRefused || ",
+    replacement: "isLast: ",
+    violation: /was sent again after a refused repetition/
   },
   {
     name: "a compensation does not wait for a late request",

@@ -106,7 +106,7 @@ const generateRoot = (random: SeededRandom, pick: Pick): Node => {
     retry: pick(undefined, { times: 4, millis: 5 * HOUR }, ...[0, 1, 1, 2].map((times) => ({ times, millis: 1_500 }))),
     // The default is rare, because a process renews its lease throughout a call.
     timeoutMillis: random.chance(0.1) ? undefined : 2_000,
-    settleMillis: pick(undefined, undefined, undefined, 5 * MINUTE)
+    settleMillis: pick(undefined, undefined, undefined, 2 * MINUTE)
   })
   const take = (): Take => ({ kind: pick("take", "debit"), name: name() })
   const plain = (kind: Plain["kind"]): Plain => ({ kind, name: name(), millis: pick(100, 700, 3_000) })
