@@ -48,21 +48,21 @@ const takeOver = Effect.gen(function*() {
   yield* Effect.timeout(Deferred.await(announced), "1 minute")
 })
 
-const pay = Effect.gen(function*() {
-  yield* Console.log("4. A locked handler charges the card, and the consumer is supervised.")
+const askForQuote = Effect.gen(function*() {
+  yield* Console.log("4. A locked handler asks a carrier for a quote, and the consumer is supervised.")
   const order = yield* adasOrder
-  yield* Console.log(`   paid, with the receipt ${yield* order.call("Pay", undefined, { timeout: "1 minute" })}`)
+  yield* Console.log(`   shipping costs ${yield* order.call("Quote", undefined, { timeout: "1 minute" })} cents`)
 })
 
 const verify = Effect.gen(function*() {
-  yield* Console.log("5. The Schema maps the state to assigns, components (items) and a term (receipt).")
+  yield* Console.log("5. The Schema maps the state to assigns, components (items) and a term (quote).")
   const order = yield* adasOrder
   const names = (yield* order.state)?.items.map(({ name }) => name) ?? []
   if (names.join() !== NAMES.join()) return yield* Effect.die(new Error(`the order has the wrong items: ${names}`))
   yield* Console.log(`   ${names.length} items are stored: each message took effect once, and in order`)
 })
 
-await Effect.all([send, runAndKillChild, takeOver, pay, verify]).pipe(
+await Effect.all([send, runAndKillChild, takeOver, askForQuote, verify]).pipe(
   Effect.scoped,
   Effect.provide(layerStore(filename)),
   // The library would log the crash of step 4, with its stack.

@@ -4,42 +4,44 @@ import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 
 export class Order extends DgenServer.Service<Order>()("Order", {
   hosted: true,
-  // The struct is stored as assigns, the items as components, and the receipt as a term.
+  // The struct is stored as assigns, the items as components, and the quote as a term.
   state: Schema.Struct({
     items: Schema.Array(Schema.Struct({ id: Schema.String, name: Schema.String })),
-    receipt: Schema.NullOr(Schema.String)
+    quote: Schema.NullOr(Schema.Int)
   }),
   messages: {
     Add: DgenServer.cast({ payload: { name: Schema.String } }),
-    Pay: DgenServer.call({ success: Schema.String, locks: true })
+    Quote: DgenServer.call({ success: Schema.Int, locks: true })
   },
   actions: { Added: { count: Schema.Int } }
 }) {}
 
 // `Add` does not look for duplicates, so a message that took effect twice would show in the items.
 const behaviour = Order.behaviour({
-  init: Effect.succeed({ items: [], receipt: null }),
+  init: Effect.succeed({ items: [], quote: null }),
   handlers: {
     Add: ({ name }, order) => {
       const count = order.items.length + 1
       const items = [...order.items, { id: String(count), name }]
-      return DgenServer.noReply({ ...order, items }, [Order.action("Added", { count })])
+      // A new item changes the price of shipping, so the old quote no longer applies.
+      return DgenServer.noReply({ ...order, items, quote: null }, [Order.action("Added", { count })])
     },
-    Pay: (_, order) => order.receipt === null ? DgenServer.lock(order) : DgenServer.reply(order.receipt, order)
+    Quote: (_, order) => order.quote === null ? DgenServer.lock(order) : DgenServer.reply(order.quote, order)
   }
 })
 
-/** A stand-in for a bank's SDK, which throws at its first request. */
 let requests = 0
-const charge = Effect.gen(function*() {
-  if (++requests > 1) return "R-1"
-  yield* Console.log("   the bank's SDK throws, so the restart Schedule tries again")
+
+/** A stand-in for a carrier's SDK, which throws at its first request. It returns the price of shipping, in cents. */
+const askCarrier = Effect.fnUntraced(function*(itemCount: number) {
+  if (++requests > 1) return 400 + 50 * itemCount
+  yield* Console.log("   the carrier's SDK throws, so the restart Schedule tries again")
   return yield* Effect.die(new Error("connection reset"))
 })
 
 const OrderLocked = Order.layerLocked({
-  Pay: () =>
-    Effect.map(charge, (receipt) => DgenServer.update((order) => DgenServer.reply(receipt, { ...order, receipt })))
+  Quote: (_, order) =>
+    Effect.map(askCarrier(order.items.length), (quote) => DgenServer.reply(quote, { ...order, quote }))
 })
 
 /** Each process provides its own layer of actions. */

@@ -17,7 +17,6 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal(yield* client.state, "shipped")
     }), $effect.Layer.provide($effect.Layer.merge(Order.layerHost(order), Shipping.toLayer(() => Effect.void)), DgenWorkflow.layer()))`
   },
-  "README.md": { remind: "await $run(remind, MailWorker)" },
   "docs/guides/jobs.md": {
     addMails: "await $run(addMails)",
     WebhookWorker: `const add = Tenant.transact(Webhooks.add(1, { url: "data:,", body: "" }))

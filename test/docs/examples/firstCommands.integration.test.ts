@@ -39,10 +39,13 @@ const [readmeScripts, readmeProjects] = [true, false].map((areScripts) =>
   blocksOf("README.md").filter((block) => block.every(isScript) === areScripts)
 )
 
+const isInstall = (command: string) => command.startsWith("npm install")
+
+const install = readmeProjects!.find((block) => block.some(isInstall))!
+
 describe("in a fresh clone", () => {
-  const blocks = [...readmeScripts!, ...blocksOf("examples/README.md")]
   const commands = new Set([
-    ...blocks.filter((block) => block.every(isScript)).flat(),
+    ...[...readmeScripts!, ...blocksOf("examples/README.md")].flat(),
     ...["README.md", "examples/README.md"].flatMap(inlineScriptsOf)
   ])
 
@@ -84,9 +87,10 @@ describe("in a fresh clone", () => {
     })
   }
 
-  for (const block of blocks.filter((block) => !block.every(isScript))) {
-    it(`the commands from ${block[0]} on work in a clone`, NIGHTLY, () => runCommands(makeClone(newFolder()), block))
-  }
+  it("the starter runs after the README's installation from a clone", NIGHTLY, () => {
+    const create = inlineScriptsOf("README.md").find((command) => command.includes("starter"))!
+    return runCommands(makeClone(newFolder()), [create, `cd ${create.split(" ").at(-1)}`, ...install, "npm run dev"])
+  })
 })
 
 describe("with the packed package in place of the published one", NIGHTLY, () => {
@@ -103,8 +107,6 @@ describe("with the packed package in place of the published one", NIGHTLY, () =>
       .replace(/^npx effect-dgen init/, `npx --yes --package ${tarball} effect-dgen init`)
       .replace(`"$DATABASE_URL"`, "sqlite:app.db")
 
-  const install = readmeProjects!.find(([command]) => command!.startsWith("npm install"))!
-
   for (const block of readmeProjects!.filter((block) => block !== install)) {
     it(`the README's commands from ${block[0]} on work in an empty folder`, async () => {
       await pack()
@@ -113,7 +115,7 @@ describe("with the packed package in place of the published one", NIGHTLY, () =>
       const [, file] = /^node (\S+)$/.exec(block[0]!) ?? []
       const program = markdownBlocks("README.md").find(({ info }) => info === "carts")!
       if (file !== undefined) fs.writeFileSync(path.join(folder, file), program.code)
-      await runCommands(folder, [...file === undefined ? [] : install, ...block].map(adapt))
+      await runCommands(folder, [...file === undefined ? [] : install.filter(isInstall), ...block].map(adapt))
     })
   }
 
