@@ -15,9 +15,8 @@ const outcomeOf = (call: Effect.Effect<unknown, { readonly _tag: string }>) =>
 
 const webhooks = await load(
   "Webhooks, WebhookWorker, use: (provider) => fetch = provider.fetch",
-  IMPORTS,
   "let fetch",
-  listing("docs/guides/jobs.md", "const WebhookWorker")
+  listing("docs/how-to/job-recipes.md", "const WebhookWorker")
 )
 
 for (

@@ -19,8 +19,8 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   },
   "docs/guides/jobs.md": {
     addMails: "await $run(addMails)",
-    WebhookWorker: `const add = Tenant.transact(Webhooks.add(1, { url: "data:,", body: "" }))
-      await $run(Effect.andThen(add, Webhooks.awaitEnd(1)), WebhookWorker)`,
+    ThumbnailWorker: `const add = Tenant.transact(Thumbnails.add(1, { file: "a.png" }))
+      $equal((await $run(Effect.andThen(add, Thumbnails.awaitEnd(1)), ThumbnailWorker)).state, "finished")`,
     sendReceipts: `const send = sendReceipts([{ id: 1, to: "ada" }])
       $equal(await $run(Effect.all([send, send])), [["added"], ["ignored"]])`,
     requestExport: `await $run(requestExport("acme", "2030-01"))`,
@@ -33,6 +33,10 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       `const steps = [Tenant.transact(Invoices.add(1, { to: "ada" })), Invoices.awaitEnd(1), Tenant.transact(Mails.counts)]
       $equal((await $run(Effect.all(steps), InvoiceWorker))[2].pending, 1)`,
     BulkMailWorker: "await $run(program, BulkMailWorker)"
+  },
+  "docs/how-to/job-recipes.md": {
+    WebhookWorker: `const add = $dgen.Tenant.transact(Webhooks.add(1, { url: "data:,", body: "" }))
+      await $run(Effect.andThen(add, Webhooks.awaitEnd(1)), WebhookWorker)`
   },
   "docs/how-to/imports.md": {
     extendPause: `await $run(extendPause("acme", new RateLimited({ seconds: 30 })))`

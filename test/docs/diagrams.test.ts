@@ -1,0 +1,27 @@
+/** Compares the Mermaid pictures of the documents with the code, and with each other. */
+import { assert, it } from "vitest"
+import { STATES } from "../../src/internal/jobs/definition/layout.ts"
+import { markdownBlocks } from "./documents.ts"
+
+const picturesOf = (page: string) => markdownBlocks(page).filter(({ language }) => language === "mermaid")
+
+/** Returns the sorted names of the states in the page's state diagram. Fails if a change of state has no cause. */
+const statesOf = (page: string): ReadonlyArray<string> => {
+  const diagrams = picturesOf(page).filter(({ code }) => code.startsWith("stateDiagram"))
+  assert.lengthOf(diagrams, 1, `${page} must have one state diagram`)
+  const changes = [...diagrams[0]!.code.matchAll(/^ *(\S+) --> ([^\s:]+)(?: *: *(.+))?$/gm)]
+  assert.deepStrictEqual(changes.filter(([, , to, cause]) => to !== "[*]" && !cause).map(([line]) => line), [])
+  return [...new Set(changes.flatMap(([, from, to]) => [from!, to!]))].filter((name) => name !== "[*]").sort()
+}
+
+it("the picture of a job's states has the states of the code", () => {
+  assert.deepStrictEqual(statesOf("docs/guides/jobs.md"), STATES.toSorted())
+})
+
+it.each([
+  ["docs/guides/servers.md", "docs/concepts/servers-and-messages.md"],
+  ["docs/guides/actions.md", "docs/concepts/side-effects.md"]
+])("%s shows the same picture as %s", (guide, concept) => {
+  const [copy, original] = [guide, concept].map((page) => picturesOf(page)[0]!.code)
+  assert.strictEqual(copy, original)
+})
