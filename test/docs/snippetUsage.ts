@@ -34,6 +34,17 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal((await $run(Effect.all(steps), InvoiceWorker))[2].pending, 1)`,
     BulkMailWorker: "await $run(program, BulkMailWorker)"
   },
+  "docs/how-to/erasure.md": {
+    eraseProfile: `await $run($effect.Effect.gen(function*() {
+      for (const tuid of [["ada"], ["ada", "refund", 7], ["adam"]]) yield* (yield* Profile.client({ tuid })).cast("Rename", "A")
+      yield* $idle
+      yield* eraseProfile("ada")
+      $equal(yield* $effect.Stream.runCollect(Profile.listAll()), [["adam"]])
+    }), Profile.layerHost(Profile.behaviour({
+      init: $effect.Effect.succeed({ name: "" }),
+      handlers: { Rename: (name) => DgenServer.noReply({ name }) }
+    })))`
+  },
   "docs/how-to/job-recipes.md": {
     WebhookWorker: `const add = $dgen.Tenant.transact(Webhooks.add(1, { url: "data:,", body: "" }))
       await $run(Effect.andThen(add, Webhooks.awaitEnd(1)), WebhookWorker)`
