@@ -14,9 +14,11 @@
  * - A `Buffer` is returned as a plain `Uint8Array`.
  *
  * Strings must not contain lone surrogates. A `number` is packed as an integer if it is a safe integer, and as a double
- * otherwise, including `-0`, `NaN`, the infinities and integers beyond `Number.MAX_SAFE_INTEGER`. All integers sort
- * before all doubles, so `[2]` sorts before `[0.5]`. To sort integers and fractions numerically, wrap all of them in
- * `Double`.
+ * otherwise, including `NaN`, the infinities and integers beyond `Number.MAX_SAFE_INTEGER`. The number `-0`, which
+ * `Math.round(-0.2)` returns, is the integer 0. Only a `Double` or a `Float` keeps the sign of zero.
+ *
+ * All integers sort before all doubles, so `[2]` sorts before `[0.5]`. To sort integers and fractions numerically, wrap
+ * all of them in `Double`.
  *
  * @since 0.1.0
  */

@@ -50,7 +50,7 @@ export const elements = (random: SeededRandom): Array<Tuple.Element> => {
   return family<Tuple.Element>(
     random,
     [text, `${text}\0`, [base], [base, null], bytes, Uint8Array.of(...bytes, 0)],
-    [base, [[base]], [[base, null]], [], [null], null, "", 1, "1", new Tuple.Double(1), 0, -0]
+    [base, [[base]], [[base, null]], [], [null], null, "", 1, "1", new Tuple.Double(1), 0, new Tuple.Double(-0)]
   )
 }
 

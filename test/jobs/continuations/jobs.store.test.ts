@@ -218,7 +218,18 @@ storeSuite((name, backend) => {
   test(
     "a job id of any type arrives unchanged",
     Effect.gen(function*() {
-      const numbers = [7, 1.5, 0, -0, 2 ** 53, 2n ** 53n, NaN, -Infinity, new Tuple.Double(7), new Tuple.Float(0.1)]
+      const numbers = [
+        7,
+        1.5,
+        0,
+        new Tuple.Double(-0),
+        2 ** 53,
+        2n ** 53n,
+        NaN,
+        -Infinity,
+        new Tuple.Double(7),
+        new Tuple.Float(0.1)
+      ]
       const binary = [
         Uint8Array.of(1),
         new Tuple.Uuid(new Uint8Array(16)),

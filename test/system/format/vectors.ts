@@ -56,7 +56,15 @@ const makeVectors = (identities: IdentitySource): Record<string, ReadonlyArray<u
   "value": [-0, -33, 128, 2 ** 31, 0.5, "é", "\ud800", "x".repeat(300)].map((value) => packValue(value)),
   "id in a message or a state": [
     ["shop", 7, 0.5, true, null],
-    [-0, NaN, 2n ** 70n, new Tuple.Double(7), new Tuple.Float(0.5), Tuple.Float.fromBits(0x7fc00001)],
+    [
+      -0,
+      new Tuple.Double(-0),
+      NaN,
+      2n ** 70n,
+      new Tuple.Double(7),
+      new Tuple.Float(0.5),
+      Tuple.Float.fromBits(0x7fc00001)
+    ],
     [id, new Tuple.Uuid(id.slice(0, 16)), new Tuple.Versionstamp(id.slice(0, 10), 1)]
   ].map((element) => packValue(Result.getOrThrow(getCodec(ElementSchema).encode(element)))),
   "pack of a state": pack(

@@ -8,7 +8,7 @@ import { seeds } from "../../support/seed.ts"
 import { identity, tuples } from "../../support/similarNames.ts"
 
 const NUMBERS: Tuple.Tuple = [
-  -0,
+  new Tuple.Double(-0),
   1e21,
   2 ** 53,
   2n ** 53n,

@@ -37,11 +37,8 @@ export interface Level {
   readonly priority: number
 }
 
-/**
- * Returns the key columns of a level. The priority is negated, so that higher priorities sort first. The negation is written
- * `0 - priority`, because `-priority` would turn `0` into `-0`, which is a different tuple element.
- */
-export const levelColumns = ({ lane, priority }: Level) => [LANES.indexOf(lane), 0 - priority] as const
+/** Returns the key columns of a level. The priority is negated, so that higher priorities sort first. */
+export const levelColumns = ({ lane, priority }: Level) => [LANES.indexOf(lane), -priority] as const
 
 /** Reverses `levelColumns`. An unknown lane reads as `"new"`. No job's row matches such an entry. */
 export const toLevel = (lane: number, negatedPriority: number): Level => ({
@@ -192,7 +189,7 @@ export class JobKeys extends Table.Instance<typeof JobType> {
    * reused in this way, because it may have been mutated.
    */
   #select(id: Tuple.Element): void {
-    if (typeof id !== "object" && Object.is(id, this.#lastId)) return
+    if (typeof id !== "object" && id === this.#lastId) return
     this.#lastId = id
     this.#lastJob = undefined
     this.#lastLease = undefined

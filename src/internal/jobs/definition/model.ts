@@ -343,9 +343,7 @@ export const WAIT_RULES = { timeoutMillis: Options.optional(Options.duration, In
 export const elementToMapKey = (element: Tuple.Element): string => {
   if (typeof element === "string") return `s${element}`
   const isNumber = typeof element === "number" || typeof element === "bigint"
-  return isNumber && Number.isSafeInteger(Number(element)) && !Object.is(element, -0)
-    ? `n${element}`
-    : Bytes.toLatin1(Tuple.pack([element]))
+  return isNumber && Number.isSafeInteger(Number(element)) ? `n${element}` : Bytes.toLatin1(Tuple.pack([element]))
 }
 
 export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean =>

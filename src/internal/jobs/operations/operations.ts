@@ -127,9 +127,6 @@ export type AddResult = "added" | "resubmitted" | "ignored"
 
 export type AddError = InvalidOption | InvalidData | JobTooLarge | JobExists | ParentNotFound
 
-/** Turns `-0` into `0`. They are different tuple elements. */
-const withoutNegativeZero = (value: number): number => value + 0
-
 /** Converts a time option to milliseconds since the epoch. Returns `undefined` if the option is absent. */
 export const parseTimeOption = (
   model: JobTypeModel,
@@ -142,7 +139,7 @@ export const parseTimeOption = (
   if (problem !== undefined) return invalidOption(model, option, problem)
   const millis = timeToMillis(input)
   return Math.abs(millis) <= MAX_TIME_MILLIS
-    ? Effect.succeed(withoutNegativeZero(Math.round(millis)))
+    ? Effect.succeed(Math.round(millis))
     : invalidOption(model, option, "must be a time: a DateTime, a Date, milliseconds since the epoch or an ISO string")
 }
 
@@ -166,7 +163,7 @@ const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, optio
   const { ifExists, priority } = yield* applyRules(model, ADD_RULES, options)
   const { concurrencyKey } = options
   if (concurrencyKey !== undefined) yield* checkKey(model, concurrencyKey)
-  return { ifExists, priority: withoutNegativeZero(priority), concurrencyKey }
+  return { ifExists, priority, concurrencyKey }
 })
 
 /** Validates the id and all options of `add`, and applies the defaults. */

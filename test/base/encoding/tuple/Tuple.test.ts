@@ -11,6 +11,8 @@ import { stampBytes, uuid, vectors } from "./vectors.ts"
 
 /** Converts an element to its representation in `fdb-tuple`. */
 const toFdbTuple = (element: Tuple.Element): fdbTuple.TupleItem => {
+  // `fdb-tuple` packs the plain number -0 as a double.
+  if (element === 0) return 0
   if (element instanceof Uint8Array) return Buffer.from(element)
   if (element instanceof Tuple.Float) return { type: "float", value: element.value }
   if (element instanceof Tuple.Double) return { type: "double", value: element.value }
@@ -26,6 +28,13 @@ describe("tuple encoding", () => {
   it.each(vectors)("%s encodes to the published bytes", (_name, elements, bytes) => {
     assert.strictEqual(hex(Tuple.pack(elements)), bytes.replaceAll(" ", ""))
     assert.deepStrictEqual(Tuple.unpack(fromHex(bytes)), elements.map(normalize))
+  })
+
+  it("the number -0 is the integer 0, and only a Double keeps the sign of zero", () => {
+    assert.strictEqual(hex(Tuple.pack([Math.round(-0.2), [-0]])), hex(Tuple.pack([0, [0]])))
+    assert.strictEqual(Tuple.compare([-0], [0]), 0)
+    const [double] = Tuple.unpack(Tuple.pack([new Tuple.Double(-0)]))
+    assert.isTrue(double instanceof Tuple.Double && Object.is(double.value, -0))
   })
 
   it("pack encodes integers of up to 255 bytes and rejects longer ones", () => {
@@ -150,7 +159,7 @@ describe("tuple order", () => {
       -Infinity,
       new Tuple.Double(-1),
       -0.5,
-      -0,
+      new Tuple.Double(-0),
       new Tuple.Double(0),
       0.5,
       new Tuple.Double(1),

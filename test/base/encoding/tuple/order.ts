@@ -65,7 +65,7 @@ const typeCode = (element: unknown): number => {
     case "string":
       return Code.string
     case "number":
-      return Number.isSafeInteger(element) && !Object.is(element, -0) ? Code.integerZero : Code.double
+      return Number.isSafeInteger(element) ? Code.integerZero : Code.double
     case "bigint":
       return Code.integerZero
     case "boolean":

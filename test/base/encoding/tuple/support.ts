@@ -29,12 +29,13 @@ const isCanonicalNan = (element: Tuple.Double): boolean => Number.isNaN(element.
 
 /** Returns the value that an element has after a round trip through `pack` and `unpack`. */
 export const normalize = (element: Tuple.Element): Tuple.Element => {
+  if (element === 0) return 0
   if (typeof element === "bigint") {
     const fits = element >= BigInt(Number.MIN_SAFE_INTEGER) && element <= BigInt(Number.MAX_SAFE_INTEGER)
     return fits ? Number(element) : element
   }
   if (element instanceof Tuple.Double) {
-    const staysWrapped = (Number.isSafeInteger(element.value) && !Object.is(element.value, -0)) ||
+    const staysWrapped = Number.isSafeInteger(element.value) ||
       (Number.isNaN(element.value) && !isCanonicalNan(element))
     return staysWrapped ? element : element.value
   }

@@ -53,7 +53,7 @@ export const vectors: ReadonlyArray<readonly [string, Tuple.Tuple, string]> = [
   ["3.14", [3.14], "21 c0091eb851eb851f"],
   ["-3.14", [-3.14], "21 3ff6e147ae147ae0"],
   ["double 0", [new Tuple.Double(0)], "21 8000000000000000"],
-  ["-0", [-0], "21 7fffffffffffffff"],
+  ["double -0", [new Tuple.Double(-0)], "21 7fffffffffffffff"],
   ["infinity", [Infinity], "21 fff0000000000000"],
   ["-infinity", [-Infinity], "21 000fffffffffffff"],
   ["the largest NaN", [Tuple.Double.fromBits(0x7fffffffffffffffn)], "21 ffffffffffffffff"],

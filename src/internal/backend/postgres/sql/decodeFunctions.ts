@@ -77,7 +77,7 @@ BEGIN
     bits := ${toBigint("substr(a, next + 1, size)")} << (64 - 8 * size);
     real_number := ${s}.decode_float(CASE WHEN bits < 0 THEN bits # (1::bigint << 63) ELSE ~bits & (-1::bigint << (64 - 8 * size)) END,
       CASE size WHEN 4 THEN 8 ELSE 11 END);
-    element := format(CASE WHEN size = 4 THEN 'float(%s)' WHEN real_number = trunc(real_number) AND real_number::text <> '-0'
+    element := format(CASE WHEN size = 4 THEN 'float(%s)' WHEN real_number = trunc(real_number)
       THEN 'double(%s)' ELSE '%s' END, real_number);
   ELSE
     size := CASE code WHEN ${Code.uuid} THEN 16 WHEN ${Code.versionstamp} THEN 12 ELSE 0 END;

@@ -237,7 +237,7 @@ const readSortable = (reader: Reader, start: number, size: 4 | 8): DataView => {
 const readDouble = (reader: Reader, start: number): number | Double => {
   const value = readSortable(reader, start, 8).getFloat64(0)
   // Wrap the value if a plain number would pack differently: as an integer, or as the canonical NaN.
-  if (Number.isSafeInteger(value)) return Object.is(value, -0) ? value : new Double(value)
+  if (Number.isSafeInteger(value)) return new Double(value)
   if (!Number.isNaN(value)) return value
   const bits = view.getBigUint64(0)
   return bits === canonicalNanBits64 ? value : Double.fromBits(bits)

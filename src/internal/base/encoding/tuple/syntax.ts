@@ -26,10 +26,10 @@ const UNPRINTABLE = /[\u007f-\u009f\u00ad\u200b-\u200f\u2028-\u202e\u2060-\u206f
 export const formatJson = (value: unknown, indent?: number): string =>
   escapeMatches(JSON.stringify(value, undefined, indent) ?? "null", UNPRINTABLE)
 
-const formatNumber = (value: number): string => Object.is(value, -0) ? "-0" : String(value)
-
-const formatFloat = ({ nanBits, value }: Tuple.Double | Tuple.Float): string =>
-  nanBits === undefined ? formatNumber(value) : `0x${nanBits.toString(16)}`
+const formatFloat = ({ nanBits, value }: Tuple.Double | Tuple.Float): string => {
+  if (nanBits !== undefined) return `0x${nanBits.toString(16)}`
+  return Object.is(value, -0) ? "-0" : String(value)
+}
 
 /** Formats an element or a tuple as a string that `parseElement` accepts. */
 export const printElement = (element: Tuple.Element): string => {
@@ -40,7 +40,7 @@ export const printElement = (element: Tuple.Element): string => {
     // A whole number outside the safe range is stored as a double. Its plain digits would be parsed back as an integer,
     // so it is written as `double(...)`.
     const isFraction = Number.isFinite(element) && !Number.isInteger(element)
-    return Number.isSafeInteger(element) || isFraction ? formatNumber(element) : `double(${formatNumber(element)})`
+    return Number.isSafeInteger(element) || isFraction ? String(element) : `double(${element})`
   }
   if (element instanceof Tuple.Double) return `double(${formatFloat(element)})`
   if (element instanceof Tuple.Float) return `float(${formatFloat(element)})`
@@ -55,7 +55,7 @@ export const printElement = (element: Tuple.Element): string => {
 /** Converts an element to a JSON value. An element that JSON cannot represent becomes `{ text }`. */
 export const elementToJson = (element: Tuple.Element): unknown => {
   if (element === null || typeof element === "boolean" || typeof element === "string") return element
-  if (typeof element === "number" && Number.isFinite(element) && !Object.is(element, -0)) return element
+  if (typeof element === "number" && Number.isFinite(element)) return element
   return Array.isArray(element) ? element.map(elementToJson) : { text: printElement(element) }
 }
 
@@ -120,7 +120,7 @@ const parseText = (input: string): Tuple.Element => {
 }
 
 const parseLiteral = (text: string): Tuple.Element => {
-  if (/^-?\d+$/.test(text) && text !== "-0" && !Number.isSafeInteger(Number(text))) return BigInt(text)
+  if (/^-?\d+$/.test(text) && !Number.isSafeInteger(Number(text))) return BigInt(text)
   return JSON.parse(text)
 }
 

@@ -145,8 +145,7 @@ const writeAll = (writer: Writer, tuple: unknown, prefix: Uint8Array | undefined
 const writeElement = (writer: Writer, element: unknown, depth: number): void => {
   if (typeof element === "string") return writeString(writer, element, depth)
   if (typeof element === "number") {
-    const isInteger = Number.isSafeInteger(element) && !Object.is(element, -0)
-    return isInteger ? writeSafeInteger(writer, element) : writeDouble(writer, element)
+    return Number.isSafeInteger(element) ? writeSafeInteger(writer, element) : writeDouble(writer, element)
   }
   if (typeof element === "bigint") return writeBigInt(writer, element, depth)
   if (typeof element === "boolean") return writeCode(writer, element ? Code.true : Code.false)
