@@ -49,7 +49,7 @@ it.live("the CLI finds the servers of a key, and explains an empty result", () =
     }
     assert.notInclude(notes, "No server")
     assert.notInclude(yield* find("email", "1", "7"), "bob")
-    assert.match(notes, /No server has exactly this key.*7 is a number/)
+    assert.match(notes, /No key begins with these elements.*7 is a number/)
     for (const key of ["", `["ada`]) {
       assert.deepInclude(yield* Effect.flip(find("email", "1", key)), { _tag: "InvalidOption", option: "key" })
     }

@@ -17,7 +17,7 @@ browserTest(
     yield* navigate("indexes")
     yield* browse(async () => {
       const lookUp = async (key: string) => {
-        await page.getByLabel("Exact key").fill(key)
+        await page.getByLabel("Key or its first elements").fill(key)
         await page.getByRole("button", { name: "Find servers" }).click()
       }
       await page.getByRole("combobox").selectOption({ label: "User tags, version 1" })
@@ -25,8 +25,10 @@ browserTest(
       await page.getByRole("link", { name: "user-10" }).waitFor()
       await page.getByRole("button", { name: "Next page" }).click()
       await page.getByRole("link", { name: "user-37" }).waitFor()
+      await lookUp("past")
+      await page.getByText("No key begins with these elements").waitFor()
       await lookUp("pastDue")
-      await page.getByText("No server has exactly this key").waitFor()
+      await page.getByRole("link", { name: "user-10" }).waitFor()
     })
     assert.notInclude([page.url(), ...requestedUrls].join(), "pastDue")
     assert.isEmpty(consoleMessages)

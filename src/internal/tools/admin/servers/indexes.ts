@@ -15,6 +15,7 @@ import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import * as Options from "../../../base/options/options.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -31,7 +32,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
-import type { ListOptions } from "../operation/listOptions.ts"
+import { type ListOptions, refusedByTarget } from "../operation/listOptions.ts"
 import { failNotAmong, requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { plural } from "../problems/problem.ts"
@@ -82,9 +83,13 @@ export interface IndexAdmin {
   ) => Effect.Effect<ReadonlyArray<UnstableShape<IndexRow>>, InvalidOption | NameNotFound, Transaction>
 
   /**
-   * Returns a page of the servers that have exactly `key` in an index, in tuid order. Pass the whole key as the index
-   * function returns it, such as `["London", 36]`: its first elements alone match nothing. Duplicates in a unique index
-   * are all returned. `limit` is from 1 to 1,000 and defaults to 100.
+   * Returns a page of the servers that have a key that begins with the elements of `key`. `["London"]` matches
+   * `["London", 36]`, but `["Lon"]` does not, and `[]` matches only itself. Duplicates in a unique index are all returned.
+   * `limit` is from 1 to 1,000 and defaults to 100.
+   *
+   * Each server is listed once, in tuid order, because the order of the keys would tell something about their other
+   * elements. To sort them, each page reads all matching keys that are longer than `key`. If there are more than 10,000
+   * of those, the lookup fails with `InvalidOption`. Any number of servers can have exactly `key`.
    *
    * A tool cannot compute the keys of a state. It therefore fails with `IndexNotReady` while the index does not cover
    * every server, as during a backfill.
@@ -212,11 +217,18 @@ const validateKey = (key: unknown): string | undefined => {
 const indexKey = Input.asPrivate(Input.fromValidator<Tuple.Tuple>(
   validateKey,
   "tuid",
-  "The whole key, such as [\"London\",36]. A plain string or number is a key with one element"
+  "The key or its first elements, such as [\"London\",36]. A plain string or number is one element"
 ))
 
+/** The most entries with further elements that one lookup may match, because each of its pages reads them all. */
+const MAX_LONGER_ENTRIES = 10_000
+
+/**
+ * The elements that the operator has not given can be secret. The order of the entries would rank the servers by them,
+ * and the table's own cursors would contain them. So a page has each server once, in tuid order, and its cursor is a tuid.
+ */
 const findServers = Effect.fnUntraced(function*(
-  { cursor, key, limit, ...input }: Index & ListOptions & { readonly key: Tuple.Tuple; readonly limit: number }
+  { cursor = "", key, limit, ...input }: Index & ListOptions & { readonly key: Tuple.Tuple; readonly limit: number }
 ) {
   const tx = yield* CurrentAttempt
   const { definition, index, version } = input
@@ -225,13 +237,28 @@ const findServers = Effect.fnUntraced(function*(
   const { reason } = yield* readPending(tx, definition, id, 1, "snapshot")
   if (reason !== undefined) return yield* new IndexNotReady({ server: definition, index, version, reason })
   const entries = Storage.IndexEntries.in(tx.prefix, [definition, id])
-  // The table's own cursors contain the key. These begin after it, so they contain only a tuid.
-  const prefix = entries.pack([key])
-  const page = yield* entries.page(tx, { ...Cursor.narrow(entries.bounds({ within: [key] }), prefix, cursor), limit })
-  return {
-    items: page.items.filter(Table.isIntact).map(({ key: [, tuid] }) => ({ tuid: toTuidRow(tuid) })),
-    cursor: page.cursor && Cursor.encode(Cursor.decode(page.cursor, entries.prefix), prefix)
+  const exactRange = entries.bounds({ within: [key] })
+  const longerRange = { begin: exactRange.end, end: Ranges.nestedSubtree(key, entries.prefix).end }
+  const [exact, longer] = yield* allReads([
+    // The entries of one key are already in tuid order, so one page of them is enough.
+    entries.range(tx, { ...Cursor.narrow(exactRange, entries.pack([key]), cursor), limit: limit + 1 }),
+    // Without any element, the lookup would tell which servers have a secret at all.
+    key.length === 0 ? Effect.succeed([]) : entries.range(tx, { ...longerRange, limit: MAX_LONGER_ENTRIES + 1 })
+  ])
+  if (longer.length > MAX_LONGER_ENTRIES) {
+    return yield* refusedByTarget(
+      "key",
+      `begins more than ${MAX_LONGER_ENTRIES} longer keys. Give more of its elements`
+    )
   }
+  // A damaged entry has no tuid. It keeps its place in the page, so that the list continues after it.
+  const tuidsByCursor = new Map([
+    ...exact.map((row) => [Cursor.encode(row.rawKey, entries.pack([key])), row.key?.[1]] as const),
+    ...longer.filter(Table.isIntact).map(({ key: [, tuid] }) => [Bytes.toHex(Tuple.pack([tuid])), tuid] as const)
+  ])
+  const cursors = [...tuidsByCursor.keys()].filter((other) => other >= cursor).toSorted()
+  const tuids = cursors.slice(0, limit).map((position) => tuidsByCursor.get(position))
+  return { items: tuids.flatMap((tuid) => tuid ? [{ tuid: toTuidRow(tuid) }] : []), cursor: cursors.at(limit) }
 })
 
 export const indexOperations = {
@@ -252,11 +279,11 @@ export const indexOperations = {
     })
   }),
   find: Operation.list("indexes.find", {
-    description: "List the servers that have exactly this key in an index",
+    description: "List the servers whose key in an index begins with these elements",
     arguments: [...INDEX, ["key", indexKey]],
     limit: { default: 100, max: 1_000 },
     run: findServers,
-    emptyNote: `No server has exactly this key. Give all of its elements. 7 is a number, and '"7"' a string.`,
+    emptyNote: `No key begins with these elements. 7 is a number, and '"7"' a string.`,
     columns: ({ tuid }) => ({ TUID: tuid })
   }),
   problems: Operation.list("indexes.problems", {

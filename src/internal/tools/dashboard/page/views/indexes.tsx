@@ -115,7 +115,7 @@ const Lookup = ({ indexes }: { readonly indexes: ReadonlyArray<IndexRow> }) => {
           </select>
         </label>
         <label class="grow">
-          <span>Exact key</span>
+          <span>Key or its first elements</span>
           <input
             name="key"
             type="search"
@@ -147,7 +147,7 @@ const Matches = ({ query }: { readonly query: Query }) => {
           <Table
             label="Matching servers"
             empty={cursor === undefined
-              ? `No server has exactly this key. Give all of its elements. 7 is a number, and "7" a string.`
+              ? `No key begins with these elements. 7 is a number, and "7" a string.`
               : "None on this page."}
             columns={[{ title: "Server" }]}
             rows={items.map(({ tuid }) => ({
