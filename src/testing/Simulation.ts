@@ -22,6 +22,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Logger from "effect/Logger"
+import * as Metric from "effect/Metric"
 import * as Random from "effect/Random"
 import * as Scheduler from "effect/Scheduler"
 import * as Schema from "effect/Schema"
@@ -35,6 +36,7 @@ import { ProcessRuntime, VirtualTime } from "../internal/backend/memory/simulati
 import { formatThrownMessage } from "../internal/base/diagnostics/formatError.ts"
 import * as Bytes from "../internal/base/encoding/bytes.ts"
 import { deriveIdentity, seedIds } from "../internal/base/encoding/identity.ts"
+import { CurrentCacheBudget, makeCacheBudget } from "../internal/base/memory/cacheBudget.ts"
 import { makeWebCrypto } from "../internal/base/platform/webCrypto.ts"
 import { seededRandom } from "../internal/base/runtime/seededRandom.ts"
 
@@ -209,11 +211,12 @@ class SimulationState {
     this.record(`the store goes back by ${(nowMillis - restoredMillis).toFixed(0)} ms`)
   }
 
-  /** Builds the context of a process, with a simulated clock, scheduler and random number generator. */
+  /** Builds the context of a process, with its own clock, scheduler, cache budget and random number generator. */
   makeContext(runtime: ProcessRuntime, random: SeededRandom): Context.Context<never> {
     return this.context.pipe(
       Context.add(Clock.Clock, runtime.clock),
       Context.add(Scheduler.Scheduler, runtime.scheduler),
+      Context.add(CurrentCacheBudget, makeCacheBudget()),
       Context.add(WebCrypto, makeWebCrypto(runtime.schedule)),
       Context.add(Random.Random, {
         nextDoubleUnsafe: () => random.next() + Math.floor(this.#wideRandom.nextDoubleUnsafe() * 2 ** 21) / 2 ** 53,
@@ -335,6 +338,8 @@ const spawn = <A, E>(
  * Runs a simulation. The program receives the `World` and spawns processes in it. The program itself is not subject to
  * faults, and neither is the `Backend` provided to it. Fails with the program's error or with `SimulationStuck`.
  *
+ * Each simulation has its own metric registry, so read its metrics in the program.
+ *
  * **Example** (A process that is killed between two commits)
  *
  * ```ts import.meta.vitest
@@ -367,7 +372,8 @@ export const run = <A, E>(
 ): Effect.Effect<Result<A>, E | SimulationStuck> =>
   Effect.contextWith((outer: Context.Context<never>) => {
     const loggers = Context.get(outer, Logger.CurrentLoggers)
-    const context = Context.make(Logger.CurrentLoggers, loggers) as unknown as Context.Context<never>
+    // A killed process never removes its gauges, which would keep the whole simulation alive in the global registry.
+    const context = Context.add(Context.make(Metric.MetricRegistry, new Map()), Logger.CurrentLoggers, loggers)
     const state = new SimulationState(options.seed, options.faults ?? {}, context)
     const runtime = new ProcessRuntime(state.time, 0, state.random)
     const world: World = {

@@ -11,7 +11,7 @@
  *    process's memory budget for caches, because a process can open many files.
  */
 import { type CompactValue, fromCompact, toCompact } from "../../base/encoding/bytes.ts"
-import { CacheEntry } from "../../base/memory/cacheBudget.ts"
+import { CacheEntry, processBudget } from "../../base/memory/cacheBudget.ts"
 import type { ChangeSet } from "../embedded/changeSet.ts"
 import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
 import { SortedMap } from "../shared/sortedMap.ts"
@@ -47,7 +47,7 @@ export class ReadCache {
   #old = new Map<string, CompactValue | null>()
   /** Disjoint ranges that are known to be empty, as a map from begin key to end key. */
   readonly #emptyRanges = new SortedMap<string>()
-  readonly #cacheEntry = new CacheEntry<ReadCache>(this, (cache) => cache.clear())
+  readonly #cacheEntry = new CacheEntry<ReadCache>(processBudget, this, (cache) => cache.clear())
   #insertions = 0
 
   has(key: string): boolean {

@@ -3,7 +3,7 @@
  * because separate limits could add up to more than the heap.
  *
  * Owner: the process, whose copies of the library share it. The owner of an entry removes it when it drops the data or
- * closes.
+ * closes. A simulated process can be killed before that, so it has a budget of its own, which ends with it.
  *
  * 1. The entries' estimated bytes never exceed the limit. The least recently used entries are evicted first, but an
  *    entry that exceeds the limit by itself evicts no other.
@@ -11,8 +11,8 @@
  * 3. Any cache can cause an eviction from any other, even during a commit. An eviction therefore runs no application
  *    code.
  */
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import type * as Scope from "effect/Scope"
 import { LinkedList, type ListNode } from "../collections/linkedList.ts"
 import { memoizeAcrossCopies } from "../platform/acrossCopies.ts"
 import { readOldGenerationBytes } from "./heapLimit.ts"
@@ -25,59 +25,72 @@ const HEAP_SHARE = 1 / 4
 
 const readDefaultLimit = (): number => Math.min(MAX_DEFAULT_BYTES, HEAP_SHARE * readOldGenerationBytes())
 
-const budget = memoizeAcrossCopies("cacheBudget", () => ({
+export const makeCacheBudget = () => ({
   /** The `maxCacheBytes` of the open layers. */
   limits: [] as Array<number>,
   limitBytes: readDefaultLimit(),
   totalBytes: 0,
   /** From least to most recently used. */
   entries: new LinkedList<CacheEntry<any>>()
-}))(globalThis)
+})
 
-const evictExcess = (): void => {
+export type CacheBudget = ReturnType<typeof makeCacheBudget>
+
+export const processBudget: CacheBudget = memoizeAcrossCopies("cacheBudget", makeCacheBudget)(globalThis)
+
+export const CurrentCacheBudget = Context.Reference("effect-dgen/CurrentCacheBudget", {
+  defaultValue: () => processBudget
+})
+
+const evictExcess = (budget: CacheBudget): void => {
   while (budget.totalBytes > budget.limitBytes) budget.entries.first!.evict()
 }
 
 /** Applies a layer's `maxCacheBytes` until the scope closes. */
-export const limitCache = (bytes: number | undefined): Effect.Effect<void, never, Scope.Scope> => {
+export const limitCache = Effect.fnUntraced(function*(bytes: number | undefined) {
+  if (bytes === undefined) return
+  const budget = yield* CurrentCacheBudget
   const { limits } = budget
   const change = (update: () => void) =>
     Effect.sync(() => {
       update()
       budget.limitBytes = limits.length === 0 ? readDefaultLimit() : limits.reduce((a, b) => Math.min(a, b))
-      evictExcess()
+      evictExcess(budget)
     })
-  return bytes === undefined ? Effect.void : Effect.acquireRelease(
+  yield* Effect.acquireRelease(
     change(() => limits.push(bytes)),
     () => change(() => limits.splice(limits.indexOf(bytes), 1))
   )
-}
+})
 
 /** The share of the budget for data that is evicted together. */
 export class CacheEntry<A> {
+  readonly #budget: CacheBudget
   readonly #owner: A
   readonly #onEvicted: (owner: A) => void
   #node: ListNode<CacheEntry<A>> | undefined
   #bytes = 0
 
-  constructor(owner: A, onEvicted: (owner: A) => void) {
+  constructor(budget: CacheBudget, owner: A, onEvicted: (owner: A) => void) {
+    this.#budget = budget
     this.#owner = owner
     this.#onEvicted = onEvicted
   }
 
   /** Records a use of the data and its size in whole bytes. Evicts entries, possibly this one, until the limit holds. */
   use(bytes: number): void {
+    const budget = this.#budget
     if (bytes > budget.limitBytes) return this.evict()
     this.remove()
     this.#bytes = bytes
     budget.totalBytes += bytes
     this.#node = budget.entries.append(this)
-    evictExcess()
+    evictExcess(budget)
   }
 
   remove(): void {
-    const wasCounted = budget.entries.remove(this.#node)
-    if (wasCounted) budget.totalBytes -= this.#bytes
+    const wasCounted = this.#budget.entries.remove(this.#node)
+    if (wasCounted) this.#budget.totalBytes -= this.#bytes
   }
 
   evict(): void {

@@ -27,6 +27,7 @@ import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { withMessages } from "../../base/diagnostics/formatError.ts"
 import { packValue } from "../../base/encoding/codec.ts"
+import { CurrentCacheBudget } from "../../base/memory/cacheBudget.ts"
 import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun, Registry } from "../../base/runtime/dryRun.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
@@ -175,7 +176,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     yield* startCleaner(tenant, settings.retentionMillis)
   }
   const callers = new Callers()
-  const cache = new RunCache(settings.maxCachedRuns)
+  const cache = new RunCache(settings.maxCachedRuns, yield* CurrentCacheBudget)
   const interrupt = (mode: "safe" | "unsafe") => ({ _tag: workflow }: Workflow.Any, id: string) =>
     Effect.andThen(
       Effect.orDie(checkInterruptedId(id)),

@@ -10,7 +10,7 @@
  *    number of runs has a limit too.
  */
 import * as Effect from "effect/Effect"
-import { CacheEntry } from "../../base/memory/cacheBudget.ts"
+import { type CacheBudget, CacheEntry } from "../../base/memory/cacheBudget.ts"
 import type { Run, RunOwner } from "../run/runState.ts"
 import { type Address, toAddressKey } from "../storage/layout.ts"
 
@@ -31,15 +31,17 @@ const estimateBytes = ({ history }: Run): number =>
 
 export class RunCache {
   readonly capacity: number
+  readonly #budget: CacheBudget
   readonly #runs = new Map<string, CachedRun & { readonly entry: CacheEntry<Address> }>()
 
-  constructor(capacity: number) {
+  constructor(capacity: number, budget: CacheBudget) {
     this.capacity = capacity
+    this.#budget = budget
   }
 
   add(cached: CachedRun): void {
     this.take(cached.run.address)?.run.drop()
-    const entry = new CacheEntry(cached.run.address, (address) => this.take(address)?.run.dropLater())
+    const entry = new CacheEntry(this.#budget, cached.run.address, (address) => this.take(address)?.run.dropLater())
     this.#runs.set(toAddressKey(cached.run.address), { ...cached, entry })
     entry.use(estimateBytes(cached.run))
     if (this.#runs.size <= this.capacity) return

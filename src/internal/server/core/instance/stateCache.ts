@@ -10,10 +10,11 @@
  * 3. Entries count in the process's budget (`base/memory/cacheBudget.ts`). An eviction closes an entry that no instance holds.
  * 4. Each instance of a server holds an entry of its own, and `callTx` uses the entry of the newest instance.
  */
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { constVoid } from "effect/Function"
 import * as Scope from "effect/Scope"
-import { CacheEntry } from "../../../base/memory/cacheBudget.ts"
+import { type CacheBudget, CacheEntry, CurrentCacheBudget } from "../../../base/memory/cacheBudget.ts"
 import { valueBytes } from "../../../base/memory/valueSize.ts"
 import { sharedWeakMap } from "../../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
@@ -60,7 +61,7 @@ export class StateEntry {
   }
 
   /** Makes this the server's entry in `entries`. It takes over the record of an entry that no instance holds. */
-  open(entries: Entries, onEvicted?: OnEvicted): void {
+  open(entries: Entries, budget: CacheBudget, onEvicted?: OnEvicted): void {
     const previous = entries.get(this.keys.prefixString)
     if (previous?.isHeld === false) {
       if (previous.definition === this.definition) this.copy(previous)
@@ -69,7 +70,7 @@ export class StateEntry {
     entries.set(this.keys.prefixString, this)
     this.#entries = entries
     this.#onEvicted = onEvicted
-    this.#share = new CacheEntry<StateEntry>(this, StateEntry.#evict)
+    this.#share = new CacheEntry<StateEntry>(budget, this, StateEntry.#evict)
   }
 
   close(): void {
@@ -123,13 +124,18 @@ const caches = sharedWeakMap<TenantRuntime["services"], StateCache>("stateCaches
 
 export class StateCache {
   readonly #entries: Entries = new Map()
+  readonly #budget: CacheBudget
   #isClosed = false
 
-  static of({ scope, services }: TenantRuntime): StateCache {
+  constructor(budget: CacheBudget) {
+    this.#budget = budget
+  }
+
+  static of({ context, scope, services }: TenantRuntime): StateCache {
     if (caches.has(services)) return caches.get(services)!
-    const cache = new StateCache()
+    // The transactions of a recovery have no context, and no scope that would empty their cache, so it keeps nothing.
+    const cache = new StateCache(Context.get(context ?? Context.empty(), CurrentCacheBudget))
     caches.set(services, cache)
-    // The transactions of a recovery have no scope that would empty their cache, so it keeps nothing.
     if (scope === undefined) cache.#close()
     else Effect.runFork(Scope.addFinalizer(scope, Effect.sync(() => cache.#close())))
     return cache
@@ -141,7 +147,7 @@ export class StateCache {
 
   /** Adds the entry of an instance. */
   hold(entry: StateEntry, onEvicted: OnEvicted = constVoid): void {
-    entry.open(this.#entries, onEvicted)
+    entry.open(this.#entries, this.#budget, onEvicted)
   }
 
   /** Stores a record in the server's entry, whether or not an instance holds one. */
@@ -150,7 +156,7 @@ export class StateCache {
     let entry = this.get(state.keys)
     if (entry?.definition !== state.definition) {
       entry = new StateEntry(state.definition, state.keys)
-      entry.open(this.#entries)
+      entry.open(this.#entries, this.#budget)
     }
     entry.copy(state)
     entry.keys.trim()

@@ -21,6 +21,7 @@
  *    the server's access period, which shows whether the client is still authorized, and only some of its reads run at
  *    a time, because clients decide how many followers there are.
  */
+import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -31,7 +32,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import { sameValue } from "../../../backend/shared/values.ts"
 import { tryOr } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { CacheEntry } from "../../../base/memory/cacheBudget.ts"
+import { CacheEntry, CurrentCacheBudget } from "../../../base/memory/cacheBudget.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
@@ -142,7 +143,7 @@ class FollowedLog {
   /** The reads that have ended, oldest first, with their size and the keys of their cached pages. */
   readonly #cached = new Map<Read, { readonly bytes: number; readonly keys: ReadonlyArray<string> }>()
   #cachedBytes = 0
-  readonly #cacheEntry = new CacheEntry<FollowedLog>(this, (log) => log.#evict(0))
+  readonly #cacheEntry: CacheEntry<FollowedLog>
   #reads = 0
   #firstReadAfterKill = 0
   #changes = 0
@@ -154,6 +155,8 @@ class FollowedLog {
     this.#log = log
     this.#proxied = proxied
     this.#scope = scope
+    const budget = Context.get(tenant.context, CurrentCacheBudget)
+    this.#cacheEntry = new CacheEntry<FollowedLog>(budget, this, (log) => log.#evict(0))
   }
 
   /** Adds a follower, which must later call `leave`. */
