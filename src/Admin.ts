@@ -700,8 +700,8 @@ export const indexes: IndexAdmin = indexAdmin
 export const projections: ProjectionAdmin = toFunctions(projectionOperations)
 
 /**
- * Operations on the executions of workflows: `types`, `list`, `listAll`, `startedBy`, `find`, `get`, `interrupt`, `resume`, `stopAll`,
- * `retry`, `retryAll` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
+ * Operations on the executions of workflows: `types`, `list`, `listAll`, `startedBy`, `find`, `get`, `interrupt`, `resume`, `giveUp`,
+ * `terminate`, `retry`, `retryAll` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
  * does not exist.
  *
  * After `remove`, a run in progress writes nothing more, but its activity can still have a side effect. Waiting callers

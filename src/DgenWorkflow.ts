@@ -504,9 +504,8 @@ export const startTx = <
  *
  * - By default, the activities in progress end, and then the compensations run, as with the workflow's `interrupt`.
  * - With `unsafe: true`, those activities are cancelled, as with `interruptUnsafe`. Their `checkLeaseTx` fails from
- *   this commit on. One that is `compensable` or uninterruptible then runs again, and is awaited. In a stopped
- *   execution, a `compensable` one is only compensated. Compensations and finalizers that have stopped the execution are
- *   given up.
+ *   this commit on. One that is `compensable` or uninterruptible then runs again, and is awaited. The
+ *   compensations run as after a safe interrupt.
  * - Children are always interrupted safely, because one may be paying. To cancel the activity of a child, interrupt
  *   that child too.
  *
@@ -861,9 +860,10 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  *
  * An attempt that has been sent is not interrupted. A failing sibling, an outer timeout and an interrupt wait for the
  * attempt, and only end the wait between attempts. After a crash, a shutdown or an unsafe interrupt, the attempt is sent
- * again, even if the execution is being interrupted. An unsafe interrupt of a stopped execution sends nothing again.
+ * again, even if the execution is being interrupted.
  *
- * Unless an operator gives a compensation up or discards the request, only two cases leave a request in effect:
+ * Unless an operator gives a compensation up, terminates the execution or discards the request, only two cases leave a
+ * request in effect:
  *
  * - The request reaches the provider's search later than `settleTime`, so that `find` misses it.
  * - The execution succeeds, for example after it has caught `NoAnswer`, or after the request has lost a race. A success

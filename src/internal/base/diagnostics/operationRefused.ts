@@ -8,7 +8,7 @@ import * as Schema from "effect/Schema"
  * - `unfinished`: an execution was not removed, because it has not finished.
  * - `parent`: an execution was not removed, because an unfinished parent still needs its result.
  * - `status`: an execution was not retried, because it is neither failed nor stopped, or is stopped in its compensations or
- *   finalizers.
+ *   finalizers. Or `giveUp` or `terminate` does not apply to the execution, and the message names the command that does.
  * - `compensated`: an execution was not retried, because a compensation or a finalizer of `Workflow.addFinalizer` has
  *   begun. No option overrides that.
  * - `request`: an execution was not retried, because that would discard a `compensable` request. Either the request has
@@ -18,7 +18,9 @@ import * as Schema from "effect/Schema"
  * - `startedLater`: an execution was not retried, because it would keep a child or a queue's element that is unfinished
  *   or was interrupted, and `force` is not set.
  * - `ambiguous`: an execution was not retried, because `from` is not set, and its history does not show which step has
- *   made it fail, or because `retryAll` would keep the step for which `stopAll` has stopped it.
+ *   made it fail.
+ * - `keyExpired`: an execution was not resumed, because that would repeat a compensation after its twelve hours, and `force`
+ *   is not set.
  * - `eventsExpired`: a projection was not reset, because retention has deleted events that it has consumed.
  * - `notFailing`: an event was not skipped, because the projection is not failing at it.
  * - `noManifest`: a server cannot be notified, because its definition has no manifest to say whether it is hosted.
@@ -38,6 +40,7 @@ export class OperationRefused
       "committed",
       "startedLater",
       "ambiguous",
+      "keyExpired",
       "eventsExpired",
       "notFailing",
       "noManifest"
@@ -47,7 +50,7 @@ export class OperationRefused
     workflow: Schema.optionalKey(Schema.String),
     /** The id of the execution. */
     id: Schema.optionalKey(Schema.String),
-    /** The status of an execution that was not retried. */
+    /** The status of an execution that was not retried, resumed, given up or terminated. */
     status: Schema.optionalKey(Schema.String),
     /** The definition of the projection or the server. */
     definition: Schema.optionalKey(Schema.String),

@@ -34,7 +34,7 @@ import { type Blockage, findBlockage } from "../../server/core/handlers/backpres
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Patches } from "../replay/patches.ts"
 import { interruptOnFailure, noteCompensations } from "../run/compensations.ts"
-import { CurrentFinalizer, dieAsGivenUp, type Finalizer } from "../run/finalizers.ts"
+import { CurrentFinalizer, dieAsGivenUp, type Finalizer, formatAttempt } from "../run/finalizers.ts"
 import { isSilent } from "../run/functionContext.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.ts"
 import { makeInstance, releaseInstance, withoutSuspension } from "../run/workflowFunction.ts"
@@ -244,7 +244,7 @@ export const executeActivity = Effect.fnUntraced(function*(
   yield* checkReuse(frame, path)
   const context = yield* Effect.context<WorkflowInstance>()
   const finalizer = Context.get(context, CurrentFinalizer)
-  if (finalizer !== undefined) finalizer.firstActivity ??= name
+  if (finalizer !== undefined) finalizer.firstActivity ??= formatAttempt(name, attempt)
   const { interrupted, workflow: annotated } = Context.get(context, WorkflowInstance)
   // A finalizer handles the errors of its activities itself, and an operator cannot retry from one of them.
   const workflow = finalizer === undefined ? annotated : withoutSuspension(annotated)
@@ -261,8 +261,7 @@ export const executeActivity = Effect.fnUntraced(function*(
     const encoded = executeEncoded(run, subject, activity, activity.execute as Effect.Effect<unknown, unknown>)
     let ownFinalizers: ReadonlyArray<Finalizer> = []
     const follow = (exit: Exits.AnyExit) => {
-      const toPlace = (number: number) => `compensation or finalizer ${number} of the activity ${formatElement(name)}`
-      ownFinalizers = run.finalizers.follow(own.scope, own, toPlace)
+      ownFinalizers = run.finalizers.follow(own.scope, own, "compensation or finalizer", formatAttempt(name, attempt))
       return Exit.isSuccess(exit) ? Effect.void : note(exit.cause)
     }
     const result = Effect.onExit(

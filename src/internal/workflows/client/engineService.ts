@@ -43,12 +43,13 @@ import { checkReuse } from "../activities/reusedNames.ts"
 import { acceptsResult, takenElements } from "../durableQueue/elementOwnership.ts"
 import { startCleaner } from "../maintenance/cleaner.ts"
 import type { RegisteredWorkflow } from "../replay/deploymentCheck.ts"
+import { EXPIRY_REMEDY } from "../run/finalizers.ts"
 import { CurrentFrame, withFrame } from "../run/runState.ts"
 import type { Execute } from "../run/workflowFunction.ts"
 import type { EagerStarter } from "../start/eagerStart.ts"
 import * as Exits from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
-import { type Address, isFinished, readEntry } from "../storage/layout.ts"
+import { type Address, isFinished, readEntry, readState } from "../storage/layout.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { Callers } from "../worker/failureLog.ts"
 import { RunCache } from "../worker/runCache.ts"
@@ -165,6 +166,15 @@ const addRegistered = (
       })
   )
 
+/** Effect's `resume` cannot fail, so it only logs why it does not repeat a compensation whose twelve hours are over. */
+const resumeUnlessExpired = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const { problem } = (yield* readState(tx, address)) ?? {}
+  if (problem?.expired === undefined) return yield* Effect.asVoid(Executions.resume(tx, address))
+  const text = `${problem.message}. The execution is not resumed, and stays stopped. ${EXPIRY_REMEDY}`
+  // The text is its own kind, so that the warnings of different executions do not count as repeats.
+  yield* logWarning(text, undefined, { kind: text })
+})
+
 /** The workflows that a layer registers, without starting them, while `Deployment.check` builds it. */
 export const RegisteredWorkflows = new Registry<RegisteredWorkflow>("workflow")
 
@@ -213,7 +223,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       Effect.flatMap(CurrentCall, (call) => call?.ignoresInterrupt ? Effect.void : interrupt("safe")(workflow, id)),
     interruptUnsafe: interrupt("unsafe"),
     resume: ({ _tag: workflow }, id) =>
-      operate(engine, "resume", { workflow, id }, (tx) => Effect.asVoid(Executions.resume(tx, { workflow, id }))),
+      operate(engine, "resume", { workflow, id }, (tx) => resumeUnlessExpired(tx, { workflow, id })),
     awaitComplete: ({ _tag: workflow }, id) => Effect.asVoid(awaitStatus(engine, { workflow, id }, isFinished)),
     deferredDone: (options) => deferredDone(engine, options),
     scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)

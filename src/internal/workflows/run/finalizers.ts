@@ -5,18 +5,20 @@
  * A _run_ is one pass of a process through the workflow's function. Effect stores a compensation as a finalizer of a
  * scope, so both are called _finalizers_ here. A finalizer _crashes_ if one of its activities throws, and that activity
  * is then tried again. It _dies_ if it fails in any other way, and the remaining finalizers then run. Either stops the
- * execution, until an operator _gives up_ the finalizer with an unsafe interrupt.
+ * execution, until an operator _gives up_ the finalizer with `workflows give-up`.
  *
  * An activity has _expired_ if it is due to be repeated although the provider may have forgotten its idempotency key. It
- * then does not run, and stops the execution too, until an operator gives its finalizer up or resumes the execution.
+ * then does not run, and stops the execution too, until an operator gives its finalizer up or forces a `resume`.
  *
  * Owner: the run. Its replay finds the earlier deaths again, so only the names of the failed finalizers are stored.
  *
  * 1. The exit of a finalizer never changes the result of its execution or activity.
- * 2. An unsafe interrupt gives up only the finalizers that a stop has named before it. Each name is stored with the
- *    count of such interrupts, `State.giveUps`, and is given up once that count is higher.
+ * 2. An operator gives up only the finalizers that a stop has named. That also replaces the run, so the names that are
+ *    given up never change during a run.
  * 3. A finalizer that is given up starts no further activity, child or other call, because the operator may have done its work
  *    by hand.
+ * 4. A finalizer that an activity has registered exists only while that activity runs, and an interrupt can keep the
+ *    activity from running again. The history therefore has an entry for such a finalizer while it has failed.
  */
 import * as Arr from "effect/Array"
 import * as Cause from "effect/Cause"
@@ -31,19 +33,24 @@ import { wrapFinalizers } from "../../base/platform/effectInternals.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
-import { type Address, COMPENSATION, FAILED_FINALIZERS, formatAddress, listGivenUp } from "../storage/layout.ts"
+import {
+  type Address,
+  COMPENSATION,
+  fitToKey,
+  formatAddress,
+  listGivenUp,
+  type Path,
+  UNSETTLED
+} from "../storage/layout.ts"
 import type { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
-import type { Lease } from "./lease.ts"
 
 /** The part of a run that its finalizers use. */
 interface Run {
   readonly address: Address
   readonly history: History
   readonly loop: EventLoop
-  readonly lease: Lease
   readonly services: FunctionContext
-  readonly owner: { readonly isReadOnly: boolean }
   readonly functionExit: Exit.Exit<unknown, unknown> | undefined
   readonly exit: unknown
   readonly now: number
@@ -52,10 +59,13 @@ interface Run {
 export interface Finalizer {
   /** Effect gives a finalizer no name, so this is its place in its scope, such as "finalizer 2". */
   readonly place: string
+  /** Whether an activity has registered it, and not the workflow's function. */
+  readonly isInActivity: boolean
   /** The name of the `compensable` request that it undoes. */
   undoes?: string
   /** The idempotency keys of that request and of its compensation, for which an operator can ask the provider. */
   keys?: { readonly request: string; readonly undo: string }
+  /** The first activity that it calls, as `formatAttempt` returns it. */
   firstActivity?: string
   /** Why it has died. A reused name sets this at once, because the finalizer could catch that defect. */
   cause?: Cause.Cause<unknown>
@@ -69,13 +79,27 @@ export const dieAsGivenUp: Effect.Effect<never> = Effect.suspend(() =>
   Effect.die(new PermanentFailure({ cause: "an operator has given it up" }))
 )
 
+export const EXPIRY_REMEDY =
+  "Ask the provider whether the compensation has arrived. If it has, give the compensation up with " +
+  "`workflows give-up`, which lets the execution go on without it. Otherwise fix the cause and run " +
+  "`workflows resume --force`, which tries the compensation for another 12 hours."
+
+/** Each attempt of an activity has its own finalizers, so giving up those of one attempt must not affect the next. */
+export const formatAttempt = (activity: string, attempt: number): string =>
+  formatElement(activity) + (attempt === 1 ? "" : ` (attempt ${attempt})`)
+
+export const nameOfCompensation = (request: string): string => `the compensation of ${formatElement(request)}`
+
 /** Prefers the name of a step, which stays the same if a deploy adds another finalizer. */
 const nameOf = ({ firstActivity, place, undoes }: Finalizer): string => {
-  if (undoes !== undefined) return `the compensation of ${formatElement(undoes)}`
-  return firstActivity === undefined
-    ? place
-    : `the compensation or finalizer that calls ${formatElement(firstActivity)}`
+  if (undoes !== undefined) return nameOfCompensation(undoes)
+  return firstActivity === undefined ? place : `the compensation or finalizer that calls ${firstActivity}`
 }
+
+const FAILED_PREFIX = "failedFinalizer/"
+
+/** Returns where the history has the name of an activity's finalizer while that has failed (invariant 4). */
+const failureOf = ({ place }: Finalizer): Path => ["value", `${FAILED_PREFIX}${place}`]
 
 interface Failure {
   readonly name: string
@@ -92,6 +116,8 @@ interface Stop {
   readonly cause: Cause.Cause<unknown>
   /** Whether a later run may get further by itself. */
   readonly isRetried: boolean
+  /** The finalizers that the message names. */
+  readonly names: ReadonlyArray<string>
   /** The expired activities that the message names. */
   readonly expired: ReadonlyArray<string>
 }
@@ -99,10 +125,10 @@ interface Stop {
 /** Maximum lengths of the parts of a message, in characters. They keep it within the 10,000 that tools show. */
 const [MAX_NAMES_CHARS, MAX_ERROR_CHARS] = [4_000, 500]
 
-/** Maximum number of expired activities that one stop names. The stop after the next `resume` names the others. */
+/** Maximum number of expired activities that one stop names. The stop after the next forced `resume` names the others. */
 const MAX_NAMED_EXPIRIES = 10
 
-/** Returns the failures that a message has room to name. The others are left for the stop after the next unsafe interrupt. */
+/** Returns the failures that a message has room to name. The others are left for the stop after these are given up. */
 const takeNamed = (failures: ReadonlyArray<Failure>): ReadonlyArray<Failure> => {
   let length = 0
   const distinct = Arr.dedupeWith(failures, (a, b) => a.name === b.name)
@@ -138,13 +164,18 @@ export class Finalizers {
 
   /** The names of the finalizers that an operator has given up. */
   get givenUp(): ReadonlyArray<string> {
-    const { history, lease, owner } = this.#run
-    return owner.isReadOnly ? [] : listGivenUp(history.get(FAILED_FINALIZERS), lease.state!)
+    return listGivenUp(this.#run.history.get(UNSETTLED))
+  }
+
+  /** The names of the failed finalizers whose activities have not run again. It is final once the execution ends. */
+  get dropped(): ReadonlyArray<string> {
+    const failed = [...this.#run.history.entries].filter(([key]) => key.startsWith(`["value","${FAILED_PREFIX}`))
+    return failed.map(([, { value }]) => value as string).filter((name) => !this.givenUp.includes(name))
   }
 
   /** A finalizer that has died before its first activity was named by its place. */
   isGivenUp(finalizer: Finalizer): boolean {
-    return this.givenUp.some((name) => name === nameOf(finalizer) || name === finalizer.place)
+    return this.givenUp.some((name) => name === fitToKey(nameOf(finalizer)) || name === fitToKey(finalizer.place))
   }
 
   /** Makes the call `key` of the function, unless its finalizer is given up and no earlier run has made it. */
@@ -165,16 +196,19 @@ export class Finalizers {
 
   /**
    * Follows the finalizers of a scope that is about to close. Effect would only return all their defects together with
-   * those of the scope's owner. `toPlace` describes a finalizer by its number. Returns the finalizers.
+   * those of the scope's owner. `kind` is the word for a finalizer in messages, and `activity` names the attempt that
+   * owns the scope, if the function does not. Returns the finalizers.
    */
   follow(
     scope: Scope.Scope,
     instance: WorkflowInstance["Service"],
-    toPlace: (number: number) => string
+    kind: string,
+    activity?: string
   ): ReadonlyArray<Finalizer> {
     const followed: Array<Finalizer> = []
     wrapFinalizers(scope, (close) => {
-      const finalizer: Finalizer = { place: toPlace(followed.length + 1) }
+      const place = `${kind} ${followed.length + 1}${activity === undefined ? "" : ` of the activity ${activity}`}`
+      const finalizer: Finalizer = { place, isInActivity: activity !== undefined }
       followed.push(finalizer)
       return (exit) => this.#close(finalizer, instance, Effect.suspend(() => close(exit)))
     })
@@ -183,7 +217,7 @@ export class Finalizers {
 
   /** Counts a finalizer as crashed while `backoff` runs. */
   whileCrashed(finalizer: Finalizer, cause: Cause.Cause<unknown>, backoff: Effect.Effect<void>): Effect.Effect<void> {
-    const crash = { name: nameOf(finalizer), cause }
+    const crash = this.#fail(finalizer, cause)
     return Effect.acquireUseRelease(
       Effect.sync(() => this.#crashes.add(crash)),
       () => backoff,
@@ -193,7 +227,7 @@ export class Finalizers {
 
   /** Keeps an expired activity from running. Only a later run can go on, after an operator has decided how. */
   holdExpired(finalizer: Finalizer, activity: string): Effect.Effect<never> {
-    const expiry = { name: nameOf(finalizer), cause: Cause.die(describeExpiry(finalizer, activity)), activity }
+    const expiry = { ...this.#fail(finalizer, Cause.die(describeExpiry(finalizer, activity))), activity }
     return Effect.acquireUseRelease(
       Effect.sync(() => this.#expiries.add(expiry)),
       () => this.#run.loop.wait("expired activity", { kind: "manual", isOrdered: false }) as Effect.Effect<never>,
@@ -213,7 +247,9 @@ export class Finalizers {
 
   describeStop(): Stop {
     const crashes = [...this.#crashes]
-    const expiries = this.#namedExpiries
+    // A forced `resume` repeats only the activities that a stop has named, so that the operator has asked about each.
+    const expiries = [...this.#expiries].slice(0, MAX_NAMED_EXPIRIES)
+    const named = [...takeNamed(this.#deaths), ...takeNamed(crashes), ...expiries]
     const problems = [
       ...describe("has died", this.#deaths),
       ...describe("has crashed in an activity, which is tried again", crashes),
@@ -223,26 +259,17 @@ export class Finalizers {
       message: problems.join(". Also, "),
       cause: (expiries[0] ?? crashes[0] ?? this.#deaths[0])!.cause,
       isRetried: crashes.length > 0,
+      names: Arr.dedupe(named.map(({ name }) => name)),
       expired: expiries.map(({ activity }) => activity)
     }
   }
 
-  /** Stages the names that the next unsafe interrupt gives up. One that no longer fails is removed. */
-  stageNames(): void {
-    const { history, lease, now } = this.#run
-    const stored = history.get(FAILED_FINALIZERS)
-    if (stored === undefined && !this.isStuck) return
-    const failures = this.isStuck ? [this.#deaths, [...this.#crashes], this.#namedExpiries].flatMap(takeNamed) : []
-    const value = Object.fromEntries([
-      ...failures.map(({ name }) => [name, lease.state!.giveUps ?? 0]),
-      ...this.givenUp.map((name) => [name, (stored!.value as Record<string, number>)[name]])
-    ])
-    history.put(FAILED_FINALIZERS, { at: now, value })
-  }
-
-  /** `resume` repeats only the activities that a stop has named, so that the operator has asked the provider about each. */
-  get #namedExpiries(): ReadonlyArray<Expiry> {
-    return [...this.#expiries].slice(0, MAX_NAMED_EXPIRIES)
+  /** Describes a failure, and stores it if an interrupt could drop the finalizer (invariant 4). */
+  #fail(finalizer: Finalizer, cause: Cause.Cause<unknown>): Failure {
+    const { history, now } = this.#run
+    const name = nameOf(finalizer)
+    if (finalizer.isInActivity) history.put(failureOf(finalizer), { at: now, value: fitToKey(name) })
+    return { name, cause }
   }
 
   /**
@@ -258,13 +285,14 @@ export class Finalizers {
   }
 
   #close(finalizer: Finalizer, instance: WorkflowInstance["Service"], close: Effect.Effect<void>): Effect.Effect<void> {
-    const { address, services } = this.#run
+    const { address, history, services } = this.#run
     return Effect.flatMap(Effect.exit(Effect.provideService(close, CurrentFinalizer, finalizer)), (exit) => {
       // The run is being dropped from memory, or the finalizer has called `Workflow.suspend`. A later run repeats it.
       if (instance.abandoned || instance.suspended) return exit
       if (Exit.isFailure(exit)) finalizer.cause ??= exit.cause
+      history.remove(failureOf(finalizer))
       if (finalizer.cause === undefined || this.isGivenUp(finalizer)) return Effect.void
-      this.#deaths.push({ name: nameOf(finalizer), cause: finalizer.cause })
+      this.#deaths.push(this.#fail(finalizer, finalizer.cause))
       return services.warn(`${formatAddress(address)}: ${nameOf(finalizer)} has died`, finalizer.cause)
     })
   }

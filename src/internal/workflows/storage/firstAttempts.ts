@@ -6,8 +6,8 @@
  * activities of compensations and finalizers. All attempts of one activity share it.
  *
  * 1. The entry commits before the activity first starts. Without an entry, the activity has therefore never run.
- * 2. Only an operator starts the time again: with `resume` for an activity that has stopped the execution because its
- *    time is over, and with a forced retry for a request without an answer.
+ * 2. Only an operator starts the time again: with a forced `resume` for an activity that has stopped the execution because
+ *    its time is over, and with a forced retry for a request without an answer.
  */
 import { type Entry, fitToKey, type Path } from "./layout.ts"
 

@@ -50,7 +50,7 @@ export const MAX_EXECUTIONS_PER_PAGE = 1_000
  * - `running`: a process runs it, or it waits for a process.
  * - `suspended`: it waits for a deferred, a sleep or a child.
  * - `stopped`: it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, it has lost
- *   `maxLostRuns` runs, or `stopAll` has stopped it. Nothing has been compensated, and it waits for `resume` or `interrupt`.
+ *   `maxLostRuns` runs, or a compensation or a finalizer has not succeeded. It waits for a fix or for an operator.
  * - `succeeded`, `failed` or `interrupted`.
  *
  * @stability unstable

@@ -14,6 +14,7 @@ import {
   formatStepName,
   workflowOperations
 } from "../../admin/workflows/operations.ts"
+import { formatRequest } from "../../admin/workflows/repairs.ts"
 import { compareSteps } from "../../admin/workflows/steps.ts"
 import { view } from "../commands/adminOperations.ts"
 import { toLines, write, writeFields, writeJson, writeNote } from "../terminal/output.ts"
@@ -27,13 +28,16 @@ export const executionView = view(
     const { cursor, items } = yield* collect(pages(executionSteps, input), { limit, cursor: input.cursor })
     const steps = items.toSorted(compareSteps)
     if (json) return yield* writeJson({ ...detail, steps: { items: steps, cursor } })
-    const { onEnd, result } = detail
+    const { onEnd, result, unsettled } = detail
     const fields: ReadonlyArray<readonly [string, string | undefined]> = [
       ["workflow", detail.workflow],
       ["id", detail.id],
       ["key", detail.idempotencyKey],
-      ["status", formatStatus(detail)],
+      ["status", detail.isTerminated ? `${detail.status}, terminated by an operator` : formatStatus(detail)],
       ["problem", detail.problem?.message],
+      ...unsettled?.givenUp.map((name) => ["given up", name] as const) ?? [],
+      ...unsettled?.requests.map((request) => ["not undone", formatRequest(request)] as const) ?? [],
+      ["by hand", unsettled?.advice],
       ["queued", detail.queued?.message],
       ["started", formatTime(detail.startedAt)],
       ["updated", formatTime(detail.updatedAt)],

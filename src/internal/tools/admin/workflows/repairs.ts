@@ -1,0 +1,213 @@
+/**
+ * Implements `workflows give-up`, `workflows terminate` and `workflows resume`. The first two can leave a customer charged,
+ * and a forced `resume` can refund twice. Each therefore refuses an execution that it is not meant for, and names the
+ * command that is.
+ *
+ * A _run_ is one pass of a process through the workflow's function. A _request_ is a call of `DgenWorkflow.compensable`.
+ *
+ * 1. A decision revokes the lease of a run in progress, and no later run works on what the decision has listed. The list is
+ *    therefore final, and is stored with the decision.
+ * 2. The requests are read with conflicts. Otherwise that run could send another request before the decision commits.
+ */
+import * as Effect from "effect/Effect"
+import type * as Tuple from "../../../../Tuple.ts"
+import { formatElement } from "../../../base/diagnostics/formatElement.ts"
+import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../../store/transaction/chunks.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { toFunctionKey } from "../../../workflows/activities/idempotencyKeys.ts"
+import { hasSucceeded, isRefusal } from "../../../workflows/retry/fromStep.ts"
+import { undoNameOf } from "../../../workflows/run/compensations.ts"
+import { EXPIRY_REMEDY, nameOfCompensation } from "../../../workflows/run/finalizers.ts"
+import { firstAttemptOf } from "../../../workflows/storage/firstAttempts.ts"
+import * as Layout from "../../../workflows/storage/layout.ts"
+import * as Executions from "../../../workflows/storage/stateMachine.ts"
+import * as List from "./list.ts"
+
+/**
+ * What an operator must settle by hand, after `Admin.workflows.giveUp` or `Admin.workflows.terminate`.
+ *
+ * @stability unstable
+ */
+export interface Unsettled {
+  /** The compensations and finalizers that are given up, such as `the compensation of "charge"`. */
+  readonly givenUp: ReadonlyArray<string>
+  /**
+   * The `compensable` requests that may be in effect, and that the engine will not undo. `key` is the idempotency key that
+   * `send` has received, and `compensationKey` is the one for `compensate`.
+   */
+  readonly requests: ReadonlyArray<{ readonly name: string; readonly key: string; readonly compensationKey: string }>
+  /** What to do, in sentences. It depends on how the execution has ended. */
+  readonly advice: string
+}
+
+// --- what is left to settle ---
+
+const UNDO_ADVICE = "Wait for the settleTime of the requests, because a request or its compensation may still be on " +
+  "its way. Then undo by hand each request that is still in effect. Judge that by the request's status at the " +
+  "provider, and not by the compensation's key."
+
+const adviceFor = ({ isTerminated, status }: Layout.State, { requests }: Layout.Unsettled): string => {
+  const undo = requests.length === 0 ? [] : [UNDO_ADVICE]
+  if (!isTerminated) {
+    return [...undo, "Check whether any other work of what is given up is missing, and if so, do it by hand."].join(" ")
+  }
+  if (status === "succeeded") {
+    return "The execution has succeeded, so undo none of its requests. Its remaining finalizers have not run, so " +
+      "check whether their work is missing."
+  }
+  const condition =
+    "Wait until the execution has ended, and undo its work only if it ends as interrupted. A function " +
+    "that has succeeded keeps its result if the code can replay it."
+  return [
+    ...status === "interrupted" ? [] : [condition],
+    ...undo,
+    "Other steps may need undoing by hand too, and `workflows get` lists the steps."
+  ].join(" ")
+}
+
+const toUnsettled = (state: Layout.State, stored: Layout.Unsettled): Unsettled => ({
+  givenUp: stored.givenUp.map((name) => sanitizeText(name)),
+  requests: stored.requests.map((request) => ({ ...request, name: sanitizeText(request.name) })),
+  advice: adviceFor(state, stored)
+})
+
+/** Only for `workflows get`, which causes no conflicts and shows an execution even if this entry is damaged. */
+export const readUnsettled = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address, state: Layout.State) {
+  const key = Layout.keyOf(tx, address, "history", Layout.UNSETTLED)
+  const [stored] = Chunks.assemble(yield* tx.getRange(key, Ranges.endOf(key), { snapshot: true }))
+  const entry = stored && Layout.decodeEntry(stored)
+  return entry && toUnsettled(state, entry.value as Layout.Unsettled)
+})
+
+export const formatRequest = ({ compensationKey, key, name }: Unsettled["requests"][number]): string =>
+  `${formatElement(name)} with the key ${key}, whose compensation has the key ${compensationKey}`
+
+export const formatUnsettled = ({ advice, requests }: Unsettled): string =>
+  [...requests.map((request) => `Not undone: ${formatRequest(request)}.`), advice].join(" ")
+
+const readEntries = (tx: Attempt, address: Layout.Address, begin: Uint8Array, end = Ranges.endOf(begin)) =>
+  Effect.flatMap(
+    tx.getRange(begin, end),
+    (rows) => Effect.forEach(Chunks.assemble(rows), (value) => Layout.requireEntry(address, value))
+  )
+
+/** Returns the requests that may have been sent, in the order of sending, unless they were refused or are undone. */
+const readOpenRequests = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
+  const readAttempts = (step: string) => readEntries(tx, address, Layout.keyOf(tx, address, "history", ["step", step]))
+  // Without the byte that ends a packed string, this is the start of the keys of all first attempts.
+  const prefix = Layout.keyOf(tx, address, "history", firstAttemptOf("")).slice(0, -1)
+  const [payload, firstAttempts] = yield* allReads([
+    Layout.readEntry(tx, address, "history", ["payload"]),
+    readEntries(tx, address, prefix)
+  ])
+  const keyOf = (name: string) => toFunctionKey(payload?.salt ?? "", address.id, name)
+  const names = firstAttempts.toSorted((a, b) => a.at - b.at).flatMap(({ request }) => request ?? [])
+  const requests = yield* allReads(names.map(Effect.fnUntraced(function*(name) {
+    const [sent, undone] = yield* allReads([readAttempts(name), readAttempts(undoNameOf(name))])
+    const isSettled = sent.some(isRefusal) || undone.some(hasSucceeded)
+    return isSettled ? [] : [{ name, key: keyOf(name), compensationKey: keyOf(undoNameOf(name)) }]
+  })))
+  return requests.flat()
+})
+
+// --- which command applies ---
+
+/** Returns the names of the compensations and finalizers that `giveUp` would give up now. */
+export const listFailedFinalizers = ({ problem }: Layout.State): ReadonlyArray<string> =>
+  (problem?.finalizers ?? []).map((name) => sanitizeText(name))
+
+export const canTerminate = (state: Layout.State): boolean => {
+  if (Layout.isFinished(state) || state.isTerminated) return false
+  return state.problem === undefined ? state.interrupt === "unsafe" : state.problem.kind !== "finalizer"
+}
+
+/** Says which command fits an execution for which `giveUp` or `terminate` is refused. */
+const describeRightCommand = (state: Layout.State): string => {
+  if (state.isTerminated) return "It is terminated. `workflows get` shows what is left to settle by hand"
+  if (Layout.isFinished(state)) return "It has finished. `workflows get` shows its result, and what was given up"
+  if (state.problem?.kind === "finalizer") {
+    return "Use `workflows give-up`, which gives up only what has failed, and runs the other compensations"
+  }
+  const others = canTerminate(state)
+    ? "If the execution cannot go on, `workflows terminate` ends it without its compensations"
+    : "To end the execution and run its compensations, use `workflows interrupt`. If an activity or a compensation " +
+      "hangs, use `workflows interrupt --unsafe`, after which `workflows terminate` is allowed"
+  return `\`workflows get\` shows its state, and what was given up earlier. ${others}`
+}
+
+const refuse = (address: Layout.Address, { status }: Layout.State, reason: OperationRefused["reason"], why: string) =>
+  new OperationRefused({ reason, message: `${why}. Nothing was changed`, ...address, status })
+
+const refuseCommand = (address: Layout.Address, state: Layout.State, problem: string) =>
+  refuse(address, state, "status", `${Layout.formatAddress(address)}: ${problem}. ${describeRightCommand(state)}`)
+
+const requireState = (tx: Attempt, address: Layout.Address) =>
+  Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
+
+// --- the commands ---
+
+/** Reads what a decision needs. The state comes last, because another fiber of the transaction may change it meanwhile. */
+const readForDecision = Effect.fnUntraced(function*({ id, workflow }: Layout.Address) {
+  const tx = yield* CurrentAttempt
+  const address = { workflow, id }
+  const [open, entry] = yield* allReads([
+    readOpenRequests(tx, address),
+    Layout.readEntry(tx, address, "history", Layout.UNSETTLED)
+  ])
+  const earlier = entry?.value as Layout.Unsettled | undefined ?? { givenUp: [], requests: [] }
+  return { tx, address, open, earlier, state: yield* requireState(tx, address) }
+})
+
+const writeUnsettled = (tx: Attempt, address: Layout.Address, value: Layout.Unsettled): void => {
+  const key = Layout.keyOf(tx, address, "history", Layout.UNSETTLED)
+  Chunks.clear(tx, key)
+  Layout.writeEntry(tx, key, { at: tx.timeMillis, value })
+}
+
+export const askToGiveUp = Effect.fnUntraced(function*({ id, workflow }: Layout.Address) {
+  const state = yield* requireState(yield* CurrentAttempt, { workflow, id })
+  return "What you give up is never tried again, and the execution goes on without it. You must then settle it by " +
+    `hand. For ${Layout.formatAddress({ workflow, id })}, give up ${listFailedFinalizers(state).join(", and ")}?`
+})
+
+export const giveUp = Effect.fnUntraced(function*(input: Layout.Address) {
+  const { address, earlier, open, state, tx } = yield* readForDecision(input)
+  const names = state.problem?.finalizers
+  if (names === undefined) {
+    return yield* refuseCommand(address, state, "it has no failed compensation or finalizer to give up")
+  }
+  const requestsOf = (givenUp: ReadonlyArray<Tuple.Element>) =>
+    open.filter(({ name }) => givenUp.includes(Layout.fitToKey(nameOfCompensation(name))))
+  const givenUp = [...earlier.givenUp, ...names]
+  writeUnsettled(tx, address, { givenUp, requests: requestsOf(givenUp) })
+  yield* Executions.replaceRun(tx, address, state, { problem: undefined, cachedRun: undefined })
+  return toUnsettled(state, { givenUp: names, requests: requestsOf(names) })
+})
+
+export const terminate = Effect.fnUntraced(function*(input: Layout.Address) {
+  const { address, earlier, open, state, tx } = yield* readForDecision(input)
+  // A repetition returns the same requests, in case the first answer was lost.
+  if (state.isTerminated) return toUnsettled(state, earlier)
+  if (!canTerminate(state)) return yield* refuseCommand(address, state, "it was not terminated")
+  const unsettled = { givenUp: earlier.givenUp, requests: open }
+  writeUnsettled(tx, address, unsettled)
+  const change = { isTerminated: true, interrupt: "unsafe", problem: undefined, cachedRun: undefined } as const
+  yield* Executions.replaceRun(tx, address, state, change)
+  return toUnsettled({ ...state, ...change }, unsettled)
+})
+
+export const resume = Effect.fnUntraced(function*(
+  { force, id, workflow }: Layout.Address & { readonly force: boolean }
+) {
+  const tx = yield* CurrentAttempt
+  const address = { workflow, id }
+  const state = yield* requireState(tx, address)
+  if (state.problem?.expired === undefined || force) return yield* Executions.resume(tx, address)
+  const why = `${sanitizeText(state.problem.message)}. ${EXPIRY_REMEDY} The execution was not resumed`
+  return yield* refuse(address, state, "keyExpired", why)
+})
