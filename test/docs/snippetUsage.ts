@@ -75,9 +75,14 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const Output = Layer.succeed(Console.Console, { ...console, log: (line: string) => lines.push(line) })
       await $run(Effect.flip(Sale.execute({})), Layer.provideMerge(Layer.provide(Seller, Output), DgenWorkflow.layer()))
       $equal(lines, ["refunded 9", "refunded 1"])`,
-    shipAll: `const Parent = Order.toLayer(({ orderId }) => Effect.map(shipAll(orderId, ["ink", "pen"]), String))
-      const App = Layer.provideMerge(Layer.merge(Parent, ParcelWorker), DgenWorkflow.layer())
-      $equal(await $run(Order.execute({ orderId: "a" }), App), "shipped ink,shipped pen")`,
+    takeSeat:
+      `const Worker = Order.toLayer(() => Effect.match(takeSeat, { onSuccess: () => "taken", onFailure: ({ _tag }) => _tag }))
+      const orders = Effect.forEach(Array.from({ length: 101 }, (_, id) => String(id)), (orderId) => Order.execute({ orderId }))
+      $equal((await $run(orders, Layer.provideMerge(Worker, DgenWorkflow.layer()))).slice(99), ["taken", "SoldOut"])`,
+    placeApprovedOrder: `const result = Effect.andThen(placeApprovedOrder, Order.execute({ orderId: "b" }))
+      $equal(await $run(result, Layer.provideMerge(OrderWorker, DgenWorkflow.layer())), "shipped b")`
+  },
+  "docs/guides/child-workflows.md": {
     shipEach: `const shipped: Array<string> = []
       const Batch = Order.toLayer(({ orderId }) => Effect.map(shipEach(orderId, ["ink", "pen"]), String))
       const Worker = Parcel.toLayer(({ item }) =>
@@ -90,16 +95,16 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const SlowWorker = Parcel.toLayer(({ item }) => Effect.delay(Effect.succeed(item), 50))
       const VoucherApp = Layer.provideMerge(Layer.merge(Failing, SlowWorker), DgenWorkflow.layer())
       const voucher = Parcel.execute({ orderId: "voucher-a", line: 0, item: "started too late" })
-      $equal(await $run(Effect.andThen(Effect.exit(Order.execute({ orderId: "a" })), voucher), VoucherApp), "voucher")`,
+      $equal(await $run(Effect.andThen(Effect.exit(Order.execute({ orderId: "a" })), voucher), VoucherApp), "voucher")`
+  },
+  "docs/how-to/workflow-calls.md": {
     takeSeat: `const Host = Seats.layerHost(Seats.behaviour({
         init: Effect.succeed(1),
         handlers: { Take: ({ count }, free) => count > free ? Effect.fail(new SoldOut()) : DgenServer.reply(undefined, free - count) }
       }))
       const Worker = Order.toLayer(() => Effect.match(takeSeat, { onSuccess: () => "taken", onFailure: ({ _tag }) => _tag }))
       const orders = Effect.forEach(["a", "b"], (orderId) => Order.execute({ orderId }))
-      $equal(await $run(orders, Layer.provideMerge(Layer.merge(Host, Worker), DgenWorkflow.layer())), ["taken", "SoldOut"])`,
-    placeApprovedOrder: `const result = Effect.andThen(placeApprovedOrder, Order.execute({ orderId: "b" }))
-      $equal(await $run(result, Layer.provideMerge(OrderWorker, DgenWorkflow.layer())), "shipped b")`
+      $equal(await $run(orders, Layer.provideMerge(Layer.merge(Host, Worker), DgenWorkflow.layer())), ["taken", "SoldOut"])`
   },
   "docs/how-to/sagas.md": {
     payWithEither: `const Parent = PlaceOrder.toLayer(({ card }) => Effect.asVoid(payWithEither(card, "spare")))
