@@ -836,7 +836,9 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  * success, so it misses a request whose answer is late or lost. It remains right for `activityTx` and `activitySql`.
  *
  * **The provider must apply each idempotency key once.** Requests are repeated, and would otherwise take effect twice.
- * `send` and `find` get the key `idempotencyKey(name)`, and `compensate` gets another key.
+ * `send` and `find` get the key `idempotencyKey(name)`, and `compensate` gets another key. If `compensate` chooses between
+ * two requests, such as a cancellation and a refund, it must derive a key for each. Otherwise the provider refuses the
+ * second request in every attempt.
  *
  * The call ends in one of three ways:
  *
@@ -862,10 +864,13 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  * attempt, and only end the wait between attempts. After a crash, a shutdown or an unsafe interrupt, the attempt is sent
  * again, even if the execution is being interrupted.
  *
- * Unless an operator gives a compensation up, terminates the execution or discards the request, only two cases leave a
+ * Unless an operator gives a compensation up, terminates the execution or discards the request, only three cases leave a
  * request in effect:
  *
- * - The request reaches the provider's search later than `settleTime`, so that `find` misses it.
+ * - The provider shows the request later than `settleTime`, so that `find` misses it. A search can lag by an hour during
+ *   an outage, so prefer a lookup by id or a list.
+ * - `compensate` succeeds, but is not final. For example, the provider accepts a refund, which fails days later. The
+ *   engine does not notice that, so handle the provider's webhook for it.
  * - The execution succeeds, for example after it has caught `NoAnswer`, or after the request has lost a race. A success
  *   undoes nothing, and logs a warning for such a request. So fall back only after a refusal, and never race payments.
  *

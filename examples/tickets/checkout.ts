@@ -64,6 +64,8 @@ export const CheckoutWorker = Layer.unwrap(Effect.map(
       yield* charge(url, `${show}/${id}`, card)
       const paid = yield* Effect.timeoutOption(DurableDeferred.await(Paid), "10 minutes")
       if (Option.isNone(paid)) return yield* new NotPaid({ reason: "the provider has not reported the charge" })
+      // A failed payment is final only with this example's fake provider. With Stripe, the customer can still pay with
+      // another card. See docs/how-to/payments.md.
       if (!paid.value) return yield* new NotPaid({ reason: "the card was declined" })
     }))
 )).pipe(
