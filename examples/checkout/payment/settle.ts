@@ -1,0 +1,60 @@
+/**
+ * The job that keeps a payment's money or gives it back. It is a job and not a compensation, because it may have to
+ * wait for days, and would hold up the execution's other compensations.
+ *
+ * The job can run any number of times. It reads the status first, and Stripe refuses a second capture, a second
+ * cancellation and a second full refund.
+ */
+import { DateTime, Effect, Schema } from "effect"
+import { Jobs, Tenant } from "effect-dgen"
+import { alert, ALERT_FROM_ATTEMPT } from "./alerts.ts"
+import { callStripe } from "./stripe.ts"
+
+const Settlement = Schema.Struct({ id: Schema.String, keep: Schema.Boolean })
+const Settlements = Jobs.make("settle payment", { data: Settlement })
+
+/** Adds the job for the PaymentIntent `id` in the current transaction. The first decision about a payment stays. */
+export const settleTx = (id: string, keep: boolean) =>
+  Effect.orDie(Settlements.add(id, { id, keep }, { ifExists: "ignore" }))
+
+const refund = (id: string) =>
+  // Never add an `amount` here. Stripe accepts a partial refund twice, so a repetition would refund that amount again.
+  callStripe((stripe) => stripe.refunds.create({ payment_intent: id })).pipe(
+    // An earlier attempt has lost its answer, or your staff have refunded by hand.
+    Effect.catchIf(({ code }) => code === "charge_already_refunded", () => Effect.void)
+  )
+
+const settle = Effect.fnUntraced(function*(job: Jobs.Job<typeof Settlement.Type>) {
+  const { id, keep } = job.data
+  const { status } = yield* callStripe((stripe) => stripe.paymentIntents.retrieve(id))
+  if (status === "processing") {
+    // A bank debit takes days. Until it has succeeded or failed, it can be neither cancelled nor refunded.
+    const scheduledAt = DateTime.add(yield* DateTime.now, { hours: 1 })
+    yield* Tenant.transact(Settlements.resubmitJob(job, { scheduledAt }))
+  } else if (keep) {
+    // With `capture_method: "manual"`, the money is only held. If the hold has expired, this fails and causes an alert.
+    if (status !== "succeeded") yield* callStripe((stripe) => stripe.paymentIntents.capture(id))
+  } else if (status === "succeeded") {
+    yield* refund(id)
+  } else if (status !== "canceled") {
+    // The browser could still pay, for example by completing 3-D Secure. If it pays just now, the cancellation fails,
+    // and the next attempt refunds.
+    yield* callStripe((stripe) => stripe.paymentIntents.cancel(id))
+  }
+})
+
+/**
+ * Run this worker beside that of your workflow. A job goes on after its alert. So it also refunds a disputed payment
+ * once you have won the dispute, although Stripe refuses that refund until then.
+ */
+export const SettlementWorker = Settlements.layerWorker((job) =>
+  Effect.tapError(settle(job), ({ message }) => {
+    if (job.attempt < ALERT_FROM_ATTEMPT) return Effect.void
+    const { id, keep } = job.data
+    return alert(
+      id,
+      `The payment ${id} cannot be ${keep ? "collected" : "given back"}: ${message}\n` +
+        `Its job "settle payment" keeps trying. Remove that job before you settle the payment by hand.`
+    )
+  })
+)

@@ -1,0 +1,77 @@
+/** A shop that sells one book. An order starts a checkout, and ships the book if that checkout succeeds. */
+import { Context, Effect, Schema } from "effect"
+import { DgenServer, DgenWorkflow, Jobs } from "effect-dgen"
+import { Workflow } from "effect/workflow"
+import { alert, ALERT_FROM_ATTEMPT } from "./payment/alerts.ts"
+import { pay } from "./payment/pay.ts"
+import { NotPaid } from "./payment/stripe.ts"
+
+/** One attempt to pay for an order. A customer who has missed the deadline can make another attempt. */
+export const Checkout = Workflow.make("Checkout", {
+  payload: { orderId: Schema.String, attempt: Schema.Int },
+  error: NotPaid,
+  idempotencyKey: ({ attempt, orderId }) => `${orderId}/${attempt}`
+})
+
+export const CheckoutWorker = Checkout.toLayer(Effect.fnUntraced(function*({ orderId }) {
+  yield* pay(orderId, { amount: 1900, currency: "eur" })
+  // Add steps here that can be undone, such as a reservation. If one of them fails, the payment is refunded.
+  // Do not ship here. A cancellation during that activity would refund a parcel that has already left.
+}))
+
+export class Warehouse extends Context.Service<Warehouse, {
+  /** Ships each order only once, however often it is asked. */
+  readonly ship: (orderId: string) => Effect.Effect<void, Error>
+}>()("Warehouse") {}
+
+const Shipments = Jobs.make("shipments", { data: Schema.String })
+
+export const ShipmentWorker = Shipments.layerWorker(({ attempt, data: orderId }) =>
+  Effect.tapError(Warehouse.use(({ ship }) => ship(orderId)), ({ message }) => {
+    if (attempt < ALERT_FROM_ATTEMPT) return Effect.void
+    return alert(`ship ${orderId}`, `The order ${orderId} is paid, but cannot be shipped: ${message}`)
+  })
+)
+
+export class IdTaken extends Schema.TaggedError<IdTaken>()("IdTaken", {}) {}
+
+export class Order extends DgenServer.Service<Order>()("Order", {
+  hosted: true,
+  state: Schema.NullOr(Schema.Struct({
+    user: Schema.String,
+    status: Schema.Literals(["paying", "paid", "unpaid"]),
+    attempt: Schema.Int,
+    executionId: Schema.String
+  })),
+  messages: {
+    Place: DgenServer.call({ payload: { user: Schema.String }, error: IdTaken }),
+    CheckoutEnded: DgenServer.cast({ payload: DgenWorkflow.Ended(Checkout) })
+  }
+}) {}
+
+export const OrderHost = Order.layerHost(Order.behaviour({
+  init: Effect.succeed(null),
+  handlers: {
+    Place: Effect.fnUntraced(function*({ user }, order, { tuid }) {
+      if (order !== null && order.user !== user) return yield* new IdTaken()
+      // A second click on the button starts nothing.
+      if (order !== null && order.status !== "unpaid") return DgenServer.reply(undefined, order)
+      const attempt = (order?.attempt ?? 0) + 1
+      const { executionId } = yield* DgenWorkflow.startTx(Checkout, { orderId: String(tuid[0]), attempt }, {
+        onEnd: Order.continuation("CheckoutEnded", { tuid })
+      })
+      return DgenServer.reply(undefined, { user, status: "paying", attempt, executionId })
+    }),
+    CheckoutEnded: Effect.fnUntraced(function*({ id, outcome }, order, { tuid }) {
+      if (order === null || order.status === "paid") return DgenServer.noReply(order)
+      if (outcome._tag === "Succeeded") {
+        // A cancellation is now too late, and the shop keeps the money.
+        const orderId = String(tuid[0])
+        yield* Effect.orDie(Shipments.add(orderId, orderId))
+        return DgenServer.noReply({ ...order, status: "paid" })
+      }
+      // An earlier attempt can end again, after an operator has retried it. That says nothing about the current attempt.
+      return DgenServer.noReply(id === order.executionId ? { ...order, status: "unpaid" } : order)
+    })
+  }
+}))
