@@ -112,7 +112,9 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal([...receipts.values()].at(-1), "the spare card")`
   },
   "docs/guides/operating-workflows.md": {
-    cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))",
+    cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))"
+  },
+  "docs/operations/workflow-repairs.md": {
     startAgain: `let $runs = 0
     await Effect.runPromise(Effect.provide(Effect.gen(function*() {
       const id = yield* Order.executionId({ orderId: "a" })
