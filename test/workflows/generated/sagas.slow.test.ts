@@ -7,7 +7,7 @@ import { Array, Effect } from "effect"
 import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { HOUR } from "./sagas/journal.ts"
-import { format, GATE_SEEDS, generate, nodesOf, REUSED_NAME, type Saga } from "./sagas/program.ts"
+import { format, GATE_SEEDS, generate, NEW_STEP, nodesOf, REUSED_NAME, type Saga } from "./sagas/program.ts"
 import { runSaga } from "./sagas/run.ts"
 
 /** Asserts that a saga violates nothing, and returns the number of its commits. */
@@ -31,7 +31,9 @@ describe("generated sagas", () => {
     assert.include(sagas.map(({ cancel }) => cancel?.number), 0)
     assert.includeMembers(sagas.map(({ fault }) => fault?.isDeploy), [true, false])
     assert.includeMembers(sagas.map(({ fault }) => fault?.millis), [10.5 * HOUR, 30 * HOUR, Infinity])
-    assert.include(sagas.map(({ fault }) => fault?.labels), REUSED_NAME)
+    assert.includeMembers(sagas.map(({ fault }) => fault?.labels), [REUSED_NAME, NEW_STEP])
+    assert.includeMembers(sagas.map(({ operator }) => operator), ["waits", "resumes", "interrupts", "givesUp"])
+    assert.includeMembers(sagas.map(({ cancel }) => cancel?.isUnsafe && cancel.terminateMillis), [0, 80, 3_000])
     assert.includeMembers(sagas.map(({ crash }) => crash?.downMillis), [0, 9 * HOUR, 48 * HOUR])
     assert.includeMembers(sagas.map(({ suspendsOnFailure }) => suspendsOnFailure), [true, false])
   })
@@ -53,7 +55,11 @@ describe("generated sagas", () => {
           const kind = commit % 3 === 0 ? "before" : "after"
           const downMillis = commit % 2 === 0 ? 48 * HOUR : 0
           const crash = { after: "commit", number: commit + commit % 4, kind, downMillis } as const
-          yield* verify({ ...saga, cancel: { after: "commit", number: commit, isUnsafe: commit % 5 === 0 }, crash })
+          const cancel = { after: "commit", number: commit, isUnsafe: commit % 5 === 0 } as const
+          yield* verify({ ...saga, cancel, crash })
+          if (commit % 2 === 1) {
+            yield* verify({ ...saga, cancel: { ...cancel, isUnsafe: true, terminateMillis: 0 }, crash })
+          }
         }
       }))
   }

@@ -1,6 +1,7 @@
 /** Judges the ends of a saga's executions by the provider's ledger, the store's counters and the logs. It has no model of the engine. */
 import { findInCalls, listViolated, type Rules } from "./checkCalls.ts"
-import { callsOf, has, historyOf, isUnanswered, type Journal } from "./journal.ts"
+import { hasEnded } from "./decisions.ts"
+import { callsOf, has, historyOf, isDecision, isUnanswered, type Journal } from "./journal.ts"
 import { FINALIZER, nodesOf, type Saga } from "./program.ts"
 import type { Provider } from "./provider.ts"
 import { counterOf } from "./workflows.ts"
@@ -18,34 +19,19 @@ export interface Observation {
   readonly journal: Journal
   /** How often each `activityTx` has committed. */
   readonly counters: ReadonlyMap<string, number>
-  /** The compensations and finalizers that the operator has given up, each as its execution and its name. */
-  readonly givenUp: ReadonlySet<string>
   readonly ends: ReadonlyArray<End>
   readonly logs: ReadonlyArray<string>
   readonly problems: ReadonlyArray<string>
 }
 
-export const hasEnded = ({ status }: Pick<End, "status">): boolean =>
-  ["succeeded", "failed", "interrupted"].includes(status)
-
-/**
- * An unsafe cancellation that meets a stopped execution gives compensations up, and only the log says so. The operator
- * undoes by hand whatever they give up, so that is no exception.
- */
-const isLostByCancellation = ({ cancel }: Saga, { execution, id }: End, name: string, logs: ReadonlyArray<string>) => {
-  const warning = new RegExp(`has given up [^"]*"(undo )?${name}"|compensations may be missing`)
-  return cancel?.isUnsafe === true && execution === "a" && logs.some((log) => log.includes(id) && warning.test(log))
-}
-
-const rulesOfNode = (saga: Saga, end: End, name: string, observation: Observation): Rules => {
-  const { counters, givenUp, journal, logs, provider } = observation
+const rulesOfNode = (end: End, name: string, observation: Observation): Rules => {
+  const { counters, journal, logs, provider } = observation
   const { execution, id, names, status } = end
   const history = historyOf(journal, execution, name)
   const applied = provider.countApplied(execution, name) + (counters.get(counterOf(execution, name)) ?? 0)
   const undone = provider.countUndone(execution, name) + (counters.get(counterOf(execution, `undo ${name}`)) ?? 0)
-  const isLost = isLostByCancellation(saga, end, name, logs)
   const always = { "has taken effect twice": applied > 1, "was undone twice": undone > 1 }
-  if (name === FINALIZER) return { ...always, "has not run": has(history, "finalizer") && undone === 0 && !isLost }
+  if (name === FINALIZER) return { ...always, "has not run": has(history, "finalizer") && undone === 0 }
   if (status === "succeeded") {
     const warnings = logs.filter((log) =>
       log.includes(id) && /may be in effect/.test(log) && log.includes(`"${name}"`)
@@ -61,12 +47,17 @@ const rulesOfNode = (saga: Saga, end: End, name: string, observation: Observatio
     }
   }
   const lookup = callsOf(history, "find").findLast(({ end }) => end === "answered")
-  const isGivenUp = isLost || givenUp.has(`${execution} ${name}`)
+  const isGivenUp = history.some(isDecision)
   const isMissed = lookup?.hasFound === false && !isGivenUp
-  const isStray = provider.ledger.some(({ answer, key }) => key === lookup?.key && answer === "stray")
+  const lines = provider.ledger.filter((line) => line.execution === execution && line.name === name)
+  const isStray = lines.some(({ answer }) => answer === "stray")
+  // The only exception: the request has arrived after the lookup of the engine, or after that of the operator.
+  const isLate = isStray && (lookup?.hasFound === false || has(history, "missedByHand"))
+  const isLeft = lines.length > 0 && applied > undone && !isLate
   return {
     ...always,
-    "is in effect after the end": applied > undone && !isLost && !(isStray && lookup?.hasFound === false),
+    "is in effect after the end": applied > undone && !isLate,
+    "was left in effect by a command that has not returned it": isLeft && isGivenUp && !has(history, "returned"),
     "was undone, but has not taken effect": undone > applied,
     "has no answer, and was not looked up": isUnanswered(history) && lookup === undefined && !isGivenUp,
     "was not found, and no warning has its key": isMissed && !logs.some((log) => log.includes(lookup.key))
@@ -77,7 +68,7 @@ const findInEnd = (saga: Saga, end: End, observation: Observation): Array<string
   const { execution, status } = end
   if (!hasEnded(end)) return [`${execution} has not ended, but is ${status}: ${observation.problems.join("; ")}`]
   return [FINALIZER, ...nodesOf(saga.root).map(({ name }) => name)].flatMap((name) =>
-    listViolated(`${name} of ${execution}`, rulesOfNode(saga, end, name, observation))
+    listViolated(`${name} of ${execution}`, rulesOfNode(end, name, observation))
   )
 }
 

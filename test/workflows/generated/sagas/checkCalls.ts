@@ -8,6 +8,7 @@ import {
   historyOf,
   HOUR,
   isCall,
+  isDecision,
   isRefused,
   isRefusedAtOnce,
   MINUTE,
@@ -20,7 +21,10 @@ import { MESSAGES } from "./provider.ts"
 import { PLAIN_TIMEOUT_MILLIS } from "./workflows.ts"
 
 const REPEAT_LIMIT_MILLIS = 12 * HOUR
-const [DEFAULT_TIMEOUT_MILLIS, DEFAULT_SETTLE_MILLIS] = [30_000, 5 * MINUTE]
+const DEFAULT_TIMEOUT_MILLIS = 30_000
+
+/** No generated request has a longer one. */
+export const DEFAULT_SETTLE_MILLIS = 5 * MINUTE
 
 /** Virtual time also advances while the process is busy. */
 const TOLERANCE_MILLIS = 100
@@ -79,14 +83,24 @@ const rulesOfCall = (call: Call, context: Context): Rules => {
     [`has changed the key of its ${call.kind}`]: earlier.some(({ key, kind }) =>
       (key === call.key) !== ((kind === "undo") === (call.kind === "undo"))
     ),
+    [`has called ${call.kind} after it was given up or terminated`]: before.filter(isDecision).some(({ at }) =>
+      call.at > at + TOLERANCE_MILLIS
+    ),
     [`has outlasted the timeout of its ${call.kind}`]: (call.millis ?? Infinity) > timeout + TOLERANCE_MILLIS,
     "was abandoned before its timeout": isCalm && call.kind === "send" && call.end === "abandoned" &&
       call.millis! < timeout - TOLERANCE_MILLIS
   }
 }
 
-const rulesOfReport = ({ kind, message }: Report, { before, isCalm, request }: Context): Rules => {
+const rulesOfReport = ({ keys, kind, message }: Report, { before, isCalm, request }: Context): Rules => {
   const sends = openSends(before)
+  if (keys !== undefined) {
+    return {
+      "was returned with a wrong key": before.filter(isCall).some(({ key, kind }) =>
+        key !== (kind === "undo" ? keys.compensationKey : keys.key)
+      )
+    }
+  }
   if (kind === "refusal") {
     return { "has ended with a refusal that proves nothing": sends.length > 0 && !hasFinalRefusal(before) }
   }
@@ -109,7 +123,7 @@ export const findInCalls = ({ cancel, crash, fault, root }: Saga, journal: Reado
   const owners = new Map<string, string>()
   return journal.flatMap((entry, index) => {
     const { execution, name } = entry
-    if (name === undefined) return []
+    if (name === undefined || isDecision(entry)) return []
     const subject = `${name} of ${execution}`
     const request = requests.find((node) => node.name === name)
     const context = { before: historyOf(journal.slice(0, index), execution, name), request, isCalm }

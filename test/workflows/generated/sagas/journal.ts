@@ -17,26 +17,44 @@ export interface Call {
   hasFound?: boolean
 }
 
-/** What a workflow's function has received from `compensable`, or that it has added its finalizer. Replays repeat these. */
+/**
+ * What a workflow's function has received from `compensable`, or that it has added its finalizer. Replays repeat these.
+ * Or what the operator has learned about a node: that a command has `returned` its request with these `keys`, or that the
+ * provider's search has not shown that request.
+ */
 export interface Report {
-  readonly kind: "value" | "refusal" | "noAnswer" | "finalizer"
+  readonly kind: "value" | "refusal" | "noAnswer" | "finalizer" | "returned" | "missedByHand"
   readonly execution: string
   readonly name: string
   readonly message?: string
+  readonly keys?: { readonly key: string; readonly compensationKey: string }
 }
 
-/** An operator chooses `force` and `resume` only after asking the provider. */
+/**
+ * `force` is a forced retry, and `resume` a forced resume. An operator chooses those only after asking the provider. `unsafe`
+ * is an unsafe interrupt, and `changed` says that the execution has run a step that only a faulty version has.
+ */
 export interface Action {
-  readonly kind: "retry" | "force" | "resume"
+  readonly kind: "retry" | "force" | "resume" | "unsafe" | "changed"
   readonly execution: string
   readonly name?: undefined
 }
 
-export type Entry = Call | Report | Action
+/** The operator has given up the compensation `name`, or has terminated the whole execution. */
+export interface Decision {
+  readonly kind: "givenUp" | "terminate"
+  readonly execution: string
+  readonly name?: string
+  readonly at: number
+}
+
+export type Entry = Call | Report | Action | Decision
 export type Journal = Array<Entry>
 type Entries = ReadonlyArray<Entry>
 
 export const isCall = (entry: Entry): entry is Call => "key" in entry
+
+export const isDecision = (entry: Entry): entry is Decision => entry.kind === "givenUp" || entry.kind === "terminate"
 
 export const callsOf = (entries: Entries, kind: Call["kind"]) =>
   entries.filter(isCall).filter((call) => call.kind === kind)

@@ -5,10 +5,10 @@
 import { Clock, Effect, Result } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import { listViolated } from "./checkCalls.ts"
-import { callsOf, has, historyOf, HOUR, isCall, isUnanswered, type Journal, since } from "./journal.ts"
+import { decide, type Desk, namesIn } from "./decisions.ts"
+import { callsOf, has, historyOf, HOUR, isCall, isUnanswered, since } from "./journal.ts"
 import type { RetryOptions } from "./probes.ts"
-import { FINALIZER, nodesOf, REUSED_NAME, type Saga } from "./program.ts"
-import type { Provider } from "./provider.ts"
+import { NEW_STEP, nodesOf, REUSED_NAME } from "./program.ts"
 import { workflowOf } from "./workflows.ts"
 
 export type Problem = Effect.Success<ReturnType<typeof Admin.tenants.problems>>["items"][number]
@@ -16,35 +16,33 @@ export type Problem = Effect.Success<ReturnType<typeof Admin.tenants.problems>>[
 /** A shorter outage must not need an operator. */
 const TOLERATED_MILLIS = 11 * HOUR
 
-/** Longer than any compensation is under way. */
-const MANUAL_WORK_MILLIS = 4_000
-
 /** How often the operator retries an execution before interrupting it. */
 const MAX_RETRIES = 2
 
-export interface Desk {
-  readonly saga: Saga
-  readonly provider: Provider
-  readonly journal: Journal
-  readonly givenUp: Set<string>
-  readonly violations: Array<string>
-  readonly crashedAt: () => number
-}
-
-const commandsFor = (execution: string) => {
+const commandsFor = ({ journal }: Desk, execution: string) => {
   const workflow = workflowOf(execution)._tag
+  const interrupt = (unsafe: boolean) => Tenant.transact(Admin.workflows.interrupt(workflow, execution, { unsafe }))
   return {
     retry: (options: RetryOptions) =>
       Effect.result(Tenant.transact(Admin.workflows.retry(workflow, execution, options))),
-    resume: Tenant.transact(Admin.workflows.resume(workflow, execution)),
-    interrupt: Tenant.transact(Admin.workflows.interrupt(workflow, execution)),
-    giveUp: Tenant.transact(Admin.workflows.interrupt(workflow, execution, { unsafe: true }))
+    resume: (force: boolean) => Effect.result(Tenant.transact(Admin.workflows.resume(workflow, execution, { force }))),
+    interrupt: interrupt(false),
+    interruptUnsafe: Effect.map(interrupt(true), () => journal.push({ kind: "unsafe", execution }))
   }
 }
 
+export const cancelFirst = Effect.fnUntraced(function*(desk: Desk) {
+  const { interrupt, interruptUnsafe } = commandsFor(desk, "a")
+  const { isUnsafe, terminateMillis } = desk.saga.cancel!
+  yield* isUnsafe ? interruptUnsafe : interrupt
+  if (terminateMillis === undefined) return
+  yield* Effect.forkScoped(Effect.delay(Effect.orDie(decide(desk, "terminate", "a")), terminateMillis))
+}, Effect.orDie)
+
 /** Retries an execution that `SuspendOnFailure` has stopped, or else interrupts it. */
-const repair = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, execution: string) {
-  const { interrupt, retry } = commandsFor(execution)
+const repair = Effect.fnUntraced(function*(desk: Desk, execution: string) {
+  const { journal, provider, saga } = desk
+  const { interrupt, retry } = commandsFor(desk, execution)
   const retries = journal.filter((entry) => entry.execution === execution && has([entry], "retry", "force"))
   if (retries.length === MAX_RETRIES) return yield* interrupt
   const unforced = yield* retry({})
@@ -60,35 +58,13 @@ const repair = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, ex
   yield* interrupt
 })
 
-const namesIn = (text: string): Array<string> =>
-  Array.from(
-    text.matchAll(new RegExp(`(?:compensation of|that calls) "(?:undo )?(s\\d+|${FINALIZER})"`, "g")),
-    (match) => match[1]!
-  )
-
-const settleByHand = Effect.fnUntraced(function*(desk: Desk, execution: string, { error, remedy }: Problem) {
-  const { givenUp, provider, saga } = desk
-  const names = namesIn(error!)
-  const isRequest = (name: string) => nodesOf(saga.root).some((node) => node.kind === "request" && node.name === name)
-  const settle = Effect.sync(() => {
-    for (const name of names) {
-      const isOwed = !isRequest(name) || provider.countApplied(execution, name) > 0
-      if (isOwed && provider.countUndone(execution, name) === 0) provider.undos.push({ execution, name })
-    }
-  })
-  for (const name of names) givenUp.add(`${execution} ${name}`)
-  const { giveUp } = commandsFor(execution)
-  const order = remedy.includes("first give it up") ? [giveUp, settle] : [settle, giveUp]
-  yield* Effect.all([order[0]!, Effect.sleep(MANUAL_WORK_MILLIS), order[1]!])
-})
-
 /** Returns the violations if the compensation of `name` has no reason to wait for an operator. */
-const findNeedless = ({ crashedAt, journal, saga }: Desk, execution: string, name: string, now: number) => {
+const findNeedless = ({ journal, saga, workers }: Desk, execution: string, name: string, now: number) => {
   const history = historyOf(journal, execution, name)
   if (callsOf(history, "undo").some(({ answer }) => answer === "declined")) return []
   const first = since(history, "resume").filter(isCall).find(({ kind }) => kind !== "send")
   // A crash can come between the engine's note of an attempt and the call.
-  const waitedMillis = now - Math.min(first?.at ?? Infinity, crashedAt())
+  const waitedMillis = now - Math.min(first?.at ?? Infinity, workers.crashedAt)
   const outageMillis = (saga.crash?.downMillis ?? 0) + (saga.fault?.millis ?? 0)
   return listViolated(`the compensation of ${name} of ${execution} needs an operator`, {
     "after less than eleven hours": Math.min(waitedMillis, outageMillis) < TOLERATED_MILLIS,
@@ -96,40 +72,74 @@ const findNeedless = ({ crashedAt, journal, saga }: Desk, execution: string, nam
   })
 }
 
-const handleCompensation = Effect.fnUntraced(function*(desk: Desk, execution: string, problem: Problem) {
-  const { journal, provider, saga: { operator }, violations } = desk
-  const { giveUp, resume } = commandsFor(execution)
-  const parts = problem.error!.split(". Also, ")
+/** The provider cannot say yet whether such a call arrives. */
+const isUnderWay = ({ provider }: Desk, execution: string) =>
+  [...provider.underWay].some((call) => call.execution === execution)
+
+/** Follows "Resume a compensation after twelve hours" of docs/operations/workflow-repairs.md. */
+const handleExpired = Effect.fnUntraced(function*(desk: Desk, execution: string, expired: ReadonlyArray<string>) {
+  const { journal, provider, saga, violations } = desk
+  const { resume } = commandsFor(desk, execution)
+  const unforced = yield* resume(false)
+  if (Result.isSuccess(unforced)) return violations.push(`resume of ${execution} is accepted after twelve hours`)
+  const { message } = unforced.failure
+  const isRequest = (name: string) => nodesOf(saga.root).some((node) => node.kind === "request" && node.name === name)
+  const calls = expired.filter(isRequest).flatMap((name) => historyOf(journal, execution, name).filter(isCall))
+  violations.push(...listViolated(`the refusal to resume ${execution}`, {
+    "lacks a key": calls.some(({ key }) => !message.includes(key)),
+    "does not say to ask the provider": !/ask the provider.*--force/is.test(message)
+  }))
+  if (isUnderWay(desk, execution)) return
+  const hasArrived = expired.some((name) => provider.countUndone(execution, name) > 0)
+  if (hasArrived) return yield* decide(desk, "giveUp", execution)
+  journal.push({ kind: "resume", execution })
+  yield* resume(true)
+})
+
+const handleCompensation = Effect.fnUntraced(function*(desk: Desk, execution: string, { error, remedy }: Problem) {
+  const { saga: { operator }, violations } = desk
+  const parts = error!.split(". Also, ")
   const stuck = parts.filter((part) => !part.includes("is tried again")).flatMap(namesIn)
   const now = yield* Clock.currentTimeMillis
   violations.push(...stuck.flatMap((name) => findNeedless(desk, execution, name, now)))
-  const expired = /ask the provider.*`workflows resume`/is.test(problem.remedy)
-    ? parts.filter((part) => part.includes("12 hours")).flatMap(namesIn)
-    : []
-  if (expired.length > 0 && expired.length === namesIn(problem.error!).length) {
-    if (expired.every((name) => provider.countUndone(execution, name) > 0)) {
-      for (const name of expired) desk.givenUp.add(`${execution} ${name}`)
-      return yield* giveUp
-    }
-    if (expired.every((name) => provider.countUndone(execution, name) === 0)) {
-      journal.push({ kind: "resume", execution })
-      return yield* resume
-    }
-  }
-  if (stuck.length > 0 || operator === "givesUp") yield* settleByHand(desk, execution, problem)
-  else if (operator === "resumes") yield* resume
+  const expired = parts.filter((part) => part.includes("12 hours")).flatMap(namesIn)
+  if (expired.length === namesIn(error!).length && remedy.includes("`workflows resume --force`")) {
+    yield* handleExpired(desk, execution, expired)
+  } else if (stuck.length > 0 || operator === "givesUp") {
+    if (remedy.includes("`workflows give-up`")) yield* decide(desk, "giveUp", execution)
+  } else if (operator === "resumes") yield* commandsFor(desk, execution).resume(false)
+})
+
+/** A rollback helps every execution, except one that has run the step of the faulty version. */
+const needsTermination = ({ journal, saga, workers }: Desk, execution: string): boolean => {
+  if (saga.fault?.labels !== NEW_STEP) return false
+  return workers.hasFault ? saga.operator === "givesUp" : has(historyOf(journal, execution, ""), "changed")
+}
+
+/** Tries commands that must be harmless for every problem. Returns whether there are any. */
+const reactBlindly = Effect.fnUntraced(function*(desk: Desk, execution: string, id: string) {
+  const { interruptUnsafe, resume } = commandsFor(desk, execution)
+  const { operator } = desk.saga
+  if (operator !== "interrupts" && operator !== "resumes") return false
+  if (operator === "interrupts") yield* interruptUnsafe
+  yield* Effect.andThen(resume(false), workflowOf(execution).resume(id))
+  return true
 })
 
 export const handleProblem = Effect.fnUntraced(function*(desk: Desk, problem: Problem) {
   const { _tag, description, error, remedy, subject } = problem
   if (_tag !== "stoppedExecution" || subject._tag !== "Execution") return
   const execution = subject.idempotencyKey!
-  // The provider cannot say yet whether such a call arrives.
-  if ([...desk.provider.underWay].some((call) => call.execution === execution)) return
+  const situation = `${execution} ${remedy} ${namesIn(error ?? "")}`
+  const isNew = !desk.skimmed.has(situation)
+  desk.skimmed.add(situation)
+  if (isNew && (yield* reactBlindly(desk, execution, subject.id))) return
   if (description.includes("a compensation or a finalizer")) yield* handleCompensation(desk, execution, problem)
   else if (error?.includes("is called again")) {
     const { fault } = desk.saga
     if (fault?.labels !== REUSED_NAME) desk.violations.push(`${execution} is stopped for no reason: ${error}`)
-    else if (fault.millis === Infinity) yield* commandsFor(execution).interrupt
-  } else if (remedy.includes("`workflows retry`")) yield* repair(desk, execution)
+    else if (fault.millis === Infinity) yield* commandsFor(desk, execution).interrupt
+  } else if (remedy.includes("`workflows terminate`")) {
+    if (needsTermination(desk, execution)) yield* decide(desk, "terminate", execution)
+  } else if (remedy.includes("`workflows retry`") && !isUnderWay(desk, execution)) yield* repair(desk, execution)
 })

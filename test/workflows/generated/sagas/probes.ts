@@ -3,7 +3,7 @@ import { Effect } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import type { End } from "./check.ts"
 import { listViolated } from "./checkCalls.ts"
-import { has, historyOf, isCall, isUnanswered, type Journal } from "./journal.ts"
+import { has, historyOf, isCall, isDecision, isUnanswered, type Journal } from "./journal.ts"
 import { nodesOf, type Saga } from "./program.ts"
 import { Order, workflowOf } from "./workflows.ts"
 
@@ -66,19 +66,12 @@ export const probeRetryAll = Effect.fnUntraced(function*(journal: Journal, faile
 
 /**
  * `execution` must be suspended, and no problem. Two failures need not be problems yet: one that `Activity.retry` handles,
- * and a `PermanentFailure` while the remaining compensations run. The saga's own unsafe interrupt may also have given the
- * compensation up. `check.ts` then requires a warning.
+ * and a `PermanentFailure` while the remaining compensations run.
  */
-export const findHiddenFailure = (
-  { cancel, root }: Saga,
-  journal: Journal,
-  givenUp: ReadonlySet<string>,
-  { execution }: End
-) => {
-  if (cancel?.isUnsafe === true && execution === "a") return []
+export const findHiddenFailure = ({ root }: Saga, journal: Journal, { execution }: End) => {
   const last = journal.filter(isCall).findLast((call) => call.execution === execution)
   const isHidden = last !== undefined && last.kind !== "send" && last.end === "failed" && last.answer !== "declined" &&
-    !givenUp.has(`${execution} ${last.name}`) &&
+    !historyOf(journal, execution, last.name).some(isDecision) &&
     nodesOf(root).some(({ kind, name }) => kind === "request" && name === last.name)
   return isHidden ? [`the ${last.kind} of ${last.name} of ${execution} has failed, but is no problem`] : []
 }

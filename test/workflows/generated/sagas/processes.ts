@@ -3,22 +3,19 @@
  * The helpers of the other workflow tests load only in Vitest, and the planted bugs run this module outside it.
  */
 import { Clock, Effect, Exit, Layer, Scope, Semaphore } from "effect"
-import { Admin, Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
+import { Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
 import { type Commit, createsMarker, interceptCommits } from "../../../support/commits.ts"
 import { jumpTo } from "../../../support/virtualTime.ts"
-import type { Journal } from "./journal.ts"
+import type { Desk } from "./decisions.ts"
+import { cancelFirst } from "./operator.ts"
 import type { Moment, Saga } from "./program.ts"
-import type { Provider } from "./provider.ts"
-import { Order, workersOf, World } from "./workflows.ts"
+import { workersOf, World } from "./workflows.ts"
 
 export const SagaTenant = Tenant.layer(["sagas"])
 
 const refuse = Effect.fail(
   new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) })
 )
-
-export const cancelFirst = ({ cancel }: Saga) =>
-  Effect.orDie(Tenant.transact(Admin.workflows.interrupt(Order._tag, "a", { unsafe: cancel?.isUnsafe })))
 
 export const skip = (millis: number) => Effect.flatMap(Clock.currentTimeMillis, (now) => jumpTo(now + millis))
 
@@ -50,17 +47,17 @@ const startProcess = Effect.fnUntraced(
   }
 )
 
-export const startWorkers = Effect.fnUntraced(function*(saga: Saga, provider: Provider, journal: Journal) {
+export const startWorkers = Effect.fnUntraced(function*(desk: Desk) {
+  const { journal, provider, saga, workers } = desk
   const { cancel, crash, fault } = saga
   const [scope, oneAtATime, clock] = [yield* Effect.scope, yield* Semaphore.make(1), yield* Clock.Clock]
   const context = yield* Effect.context<Backend.Backend | Tenant.Tenant | Scope.Scope>()
-  const inBackground = (effect: Effect.Effect<unknown, never, Tenant.Tenant>) =>
+  const inBackground = (effect: Effect.Effect<unknown, never, Tenant.Tenant | Scope.Scope>) =>
     Effect.sync(() => void Effect.runForkWith(context)(Effect.forkIn(effect, scope)))
-  const state = { commit: 0, call: 0, crashedAt: Infinity }
+  const state = { commit: 0, call: 0 }
   const isAt = (moment: Moment | undefined, after: Moment["after"]) =>
     moment?.after === after && moment.number === state[after]
   const script = makeScript(saga)
-  let hasFault = fault?.fromMillis === 0
   let stop: Effect.Effect<void> = Effect.void
   const replace = (downMillis: number): Effect.Effect<void> =>
     oneAtATime.withPermit(Effect.gen(function*() {
@@ -69,26 +66,27 @@ export const startWorkers = Effect.fnUntraced(function*(saga: Saga, provider: Pr
       let isDead = false
       // The commits with which a process starts are not counted.
       let hasStarted = false
-      const isBadVersion = hasFault
+      const isBadVersion = workers.hasFault
       const isFaulty = (label: string) =>
-        fault !== undefined && (fault.isDeploy ? isBadVersion : hasFault) && new RegExp(`^${fault.labels}$`).test(label)
+        fault !== undefined && (fault.isDeploy ? isBadVersion : workers.hasFault) &&
+        new RegExp(`^${fault.labels}$`).test(label)
       const strike = Effect.suspend(() => {
         isDead = crash!.kind !== "shutdown"
-        state.crashedAt = clock.currentTimeMillisUnsafe()
+        workers.crashedAt = clock.currentTimeMillisUnsafe()
         return inBackground(replace(crash!.downMillis))
       })
       const onCommit = (commit: Commit): Commit => {
         if (isDead) return refuse
         if (!hasStarted) return commit
         state.commit++
-        const applied = isAt(cancel, "commit") ? Effect.ensuring(commit, inBackground(cancelFirst(saga))) : commit
+        const applied = isAt(cancel, "commit") ? Effect.ensuring(commit, inBackground(cancelFirst(desk))) : commit
         if (!isAt(crash, "commit")) return applied
         return crash!.kind === "before" ? Effect.andThen(strike, refuse) : Effect.tap(applied, strike)
       }
       const onCall = Effect.gen(function*() {
         if (!hasStarted) return
         state.call++
-        if (isAt(cancel, "call")) yield* inBackground(cancelFirst(saga))
+        if (isAt(cancel, "call")) yield* inBackground(cancelFirst(desk))
         if (isAt(crash, "call")) yield* strike
       })
       const nextAnswer = (execution: string, label: string) => {
@@ -106,8 +104,8 @@ export const startWorkers = Effect.fnUntraced(function*(saga: Saga, provider: Pr
   yield* replace(0)
   const setFault = (value: boolean) =>
     Effect.suspend(() => {
-      const isChanged = hasFault !== value
-      hasFault = value
+      const isChanged = workers.hasFault !== value
+      workers.hasFault = value
       return isChanged && fault!.isDeploy ? replace(0) : Effect.void
     })
   if (fault !== undefined) {

@@ -54,8 +54,8 @@ export interface Order {
 
 export const FINALIZER = "notify"
 
-/** The labels of two mistakes in the code: a result that cannot be stored, and a name that is used twice. */
-export const [BAD_RESULT, REUSED_NAME] = ["result", "name"]
+/** The labels of three mistakes in the code: a result that cannot be stored, a reused name, and a new step without a patch. */
+export const [BAD_RESULT, REUSED_NAME, NEW_STEP] = ["result", "name", "step"]
 
 /** The moment after the workers' commit or call of the provider with this number. */
 export interface Moment {
@@ -78,13 +78,19 @@ export interface Saga {
   readonly suspendsOnFailure: boolean
   readonly evicts: boolean
   readonly orders: ReadonlyArray<Order>
-  /** The cancellation of the first order. With the number 0, it precedes the first run. */
-  readonly cancel?: Moment & { readonly isUnsafe: boolean } | undefined
+  /**
+   * The cancellation of the first order. With the number 0, it precedes the first run. `terminateMillis` later, the operator
+   * tries to terminate that order, whatever it is doing.
+   */
+  readonly cancel?: Moment & { readonly isUnsafe: boolean; readonly terminateMillis?: number | undefined } | undefined
   /** `before` loses the commit of its moment. No process runs for `downMillis` afterwards. */
   readonly crash?: Moment & { readonly kind: "before" | "after" | "shutdown"; readonly downMillis: number } | undefined
   readonly fault?: Fault | undefined
-  /** What the operator does about a compensation that is tried again. `resumes` does not ask the provider first. */
-  readonly operator: "waits" | "resumes" | "givesUp"
+  /**
+   * What the operator does about a problem that may end by itself. `givesUp` also terminates. `resumes` and `interrupts` first
+   * try their commands on every problem, without reading it or asking the provider.
+   */
+  readonly operator: "waits" | "resumes" | "interrupts" | "givesUp"
 }
 
 export const nodesOf = (node: Node): Array<Node> => [node, ...("parts" in node ? node.parts.flatMap(nodesOf) : [])]
@@ -183,6 +189,9 @@ const generateAnswers = (
 
 const generateFault = (root: Node, operator: Saga["operator"], random: SeededRandom, pick: Pick): Fault => {
   const millis = pick(6_000, 20_000, 5 * MINUTE, 10.5 * HOUR, 10.5 * HOUR, 30 * HOUR)
+  if (random.chance(0.25)) {
+    return { labels: NEW_STEP, answer: "broken", isDeploy: true, fromMillis: pick(0, 300, 300, 2_000, 6_000), millis }
+  }
   if (nodesOf(root).some((node) => "reusedName" in node) && random.chance(0.5)) {
     // An operator who gives up interrupts the executions, and then no deploy is needed.
     const untilFix = operator === "givesUp" ? Infinity : millis
@@ -216,8 +225,10 @@ export const generate = (seed: number): Saga => {
       : { after: "call", number: random.between(1, size) }
   const crashMoment = moment()
   const cancelMoment = pick<Moment>({ after: "commit", number: 0 }, crashMoment, moment(), moment(), moment())
-  const cancel = maybe(0.5, { ...cancelMoment, isUnsafe: random.chance(0.25) })
-  const operator = pick("waits", "waits", "resumes", "givesUp")
+  const isUnsafe = random.chance(0.45)
+  const terminateMillis = maybe(isUnsafe ? 0.6 : 0.1, pick(0, 20, 80, 300, 1_000, 3_000, 6 * MINUTE))
+  const cancel = maybe(0.55, { ...cancelMoment, isUnsafe, terminateMillis })
+  const operator = pick("waits", "waits", "resumes", "interrupts", "givesUp", "givesUp")
   const suspendsOnFailure = random.chance(0.35)
   const sends = suspendsOnFailure ? [...SENDS, ...OUTAGES, ...OUTAGES, ...OUTAGES, ...OUTAGES] : SENDS
   return {
@@ -236,7 +247,7 @@ export const generate = (seed: number): Saga => {
       kind: pick("before", "after", "shutdown"),
       downMillis: pick(0, 0, 9 * HOUR, 48 * HOUR, 48 * HOUR)
     }),
-    fault: maybe(0.55, generateFault(root, operator, random, pick)),
+    fault: maybe(0.65, generateFault(root, operator, random, pick)),
     operator
   }
 }

@@ -76,10 +76,14 @@ export const makeProvider = (journal: Journal) =>
     const send = (request: Request) =>
       serve("send", request, (call) => receive(call, (at) => ledger.push({ ...request, at }) - 1))
 
+    /** Returns the receipt of the request with this key, or -1 if a lookup at the time `now` does not show it. */
+    const search = (key: string, now: number) =>
+      ledger.findIndex((line) => line.key === key && line.at + LOOKUP_LAG_MILLIS <= now)
+
     const find = (request: Request) =>
       serve("find", request, (call) =>
         Effect.map(receive(call, () => -1), () => {
-          const receipt = ledger.findIndex(({ at, key }) => key === call.key && at + LOOKUP_LAG_MILLIS <= call.at)
+          const receipt = search(call.key, call.at)
           call.hasFound = receipt >= 0
           return call.hasFound ? Option.some(receipt) : Option.none()
         }))
@@ -95,7 +99,7 @@ export const makeProvider = (journal: Journal) =>
     const count = (lines: ReadonlyArray<Pick<Line, "execution" | "name">>) => (execution: string, name: string) =>
       lines.filter((line) => line.execution === execution && line.name === name).length
 
-    return { ledger, undos, underWay, send, find, undo, countApplied: count(ledger), countUndone: count(undos) }
+    return { ledger, undos, underWay, send, search, find, undo, countApplied: count(ledger), countUndone: count(undos) }
   })
 
 export type Provider = Effect.Success<ReturnType<typeof makeProvider>>

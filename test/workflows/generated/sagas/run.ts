@@ -3,13 +3,15 @@ import { Array, Effect, Exit, Layer, Logger, Option, References, type Semaphore,
 import { Admin, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
-import { type End, findViolations, hasEnded } from "./check.ts"
+import { type End, findViolations } from "./check.ts"
+import { type Desk, hasEnded, probeDecisions } from "./decisions.ts"
 import { HOUR, isCall, type Journal } from "./journal.ts"
-import { type Desk, handleProblem } from "./operator.ts"
+import { cancelFirst, handleProblem } from "./operator.ts"
 import { findHiddenFailure, probeRetries, probeRetryAll } from "./probes.ts"
-import { cancelFirst, SagaTenant, skip, startWorkers } from "./processes.ts"
+import { SagaTenant, skip, startWorkers } from "./processes.ts"
 import { nodesOf, type Saga } from "./program.ts"
 import { makeProvider } from "./provider.ts"
+import { settleByHand } from "./settlement.ts"
 import { counterOf, Order, readCounter, workflowOf } from "./workflows.ts"
 
 /** The workers run for this long before and after each look of the operator. */
@@ -42,31 +44,33 @@ const readCounters = ({ root }: Saga, ends: ReadonlyArray<End>) => {
 const isIdle = (ends: ReadonlyArray<End>, journal: Journal): boolean =>
   ends.every(({ status }) => status !== "running") && journal.filter(isCall).every(({ end }) => end !== undefined)
 
-/** `probed` has the situations in which retries were tried. A repeated call of the provider makes no new situation. */
+/** `probed` has the situations in which commands were tried. A repeated call of the provider makes no new situation. */
 const inspect = Effect.fnUntraced(function*(desk: Desk, ends: ReadonlyArray<End>, probed: Set<string>) {
-  const { givenUp, journal, saga, violations } = desk
+  const { journal, saga, violations } = desk
   const { items } = yield* Admin.tenants.problems()
   for (const end of ends) {
     const isProblem = items.some(({ subject }) => subject._tag === "Execution" && subject.id === end.id)
-    if (end.status === "suspended" && !isProblem) violations.push(...findHiddenFailure(saga, journal, givenUp, end))
+    if (end.status === "suspended" && !isProblem) violations.push(...findHiddenFailure(saga, journal, end))
     const own = journal.filter(({ execution }) => execution === end.execution)
-    const situation = [end.id, ...Array.dedupe(own.map(({ kind, name }) => `${kind} ${name}`))].join()
-    if (end.status !== "stopped" || probed.has(situation)) continue
+    const situation = [end.id, end.status, ...Array.dedupe(own.map(({ kind, name }) => `${kind} ${name}`))].join()
+    if (probed.has(situation)) continue
     probed.add(situation)
-    violations.push(...yield* probeRetries(saga, journal, end))
+    yield* probeDecisions(desk, end.execution)
+    if (end.status === "stopped") violations.push(...yield* probeRetries(saga, journal, end))
   }
   // A problem that waited for its turn could be out of date.
   yield* Effect.forEach(items, (problem) => handleProblem(desk, problem), { concurrency: "unbounded" })
 })
 
-/** Lets the operator work until all executions have ended and all calls have arrived. */
+/** Lets the operator work until all executions have ended, all calls have arrived, and everything is settled. */
 const patrol = Effect.fnUntraced(function*(desk: Desk, oneAtATime: Semaphore.Semaphore) {
   const { journal, provider, violations } = desk
   const probed = new Set<string>()
   let [jumpMillis, progress] = [0, 0]
   for (let patrols = 0; patrols < MAX_PATROLS && violations.length === 0; patrols++) {
     const ends = yield* Effect.delay(readEnds, PATROL_MILLIS)
-    if (ends.every(hasEnded) && provider.underWay.size === 0) return
+    yield* settleByHand(desk)
+    if (ends.every(hasEnded) && provider.underWay.size === 0 && desk.settlements.size === 0) return
     if (!isIdle(ends, journal)) continue
     yield* inspect(desk, ends, probed)
     const latest = provider.ledger.length + provider.undos.length + ends.filter(hasEnded).length
@@ -86,9 +90,17 @@ const runOrders = Effect.fnUntraced(function*(saga: Saga, logs: ReadonlyArray<st
   for (const { delayMillis: delay, name } of saga.orders) {
     yield* Tenant.transact(DgenWorkflow.startTx(Order, { name }, { delay }))
   }
-  if (saga.cancel?.number === 0) yield* cancelFirst(saga)
-  const { oneAtATime, state: workers } = yield* startWorkers(saga, provider, journal)
-  const desk: Desk = { saga, provider, journal, givenUp: new Set(), violations: [], crashedAt: () => workers.crashedAt }
+  const desk: Desk = {
+    saga,
+    provider,
+    journal,
+    settlements: new Set(),
+    skimmed: new Set(),
+    violations: [],
+    workers: { crashedAt: Infinity, hasFault: saga.fault?.fromMillis === 0 }
+  }
+  if (saga.cancel?.number === 0) yield* cancelFirst(desk)
+  const { oneAtATime, state: workers } = yield* startWorkers(desk)
   yield* patrol(desk, oneAtATime)
   const ends = yield* readEnds
   const result = { commits: workers.commit, ends, journal, logs }

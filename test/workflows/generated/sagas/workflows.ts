@@ -2,12 +2,13 @@
 import { Context, Effect, Fiber, Layer, Schedule, Schema, type Scope } from "effect"
 import { DgenWorkflow, Jobs, Transaction } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
-import { type Call, type Journal, MINUTE, type Report } from "./journal.ts"
+import { type Action, type Call, type Journal, MINUTE, type Report } from "./journal.ts"
 import {
   BAD_RESULT,
   type Choice,
   FINALIZER,
   type Group,
+  NEW_STEP,
   type Node,
   nodesOf,
   type Request,
@@ -57,7 +58,8 @@ const callProvider = <A, E>(
     return Effect.andThen(onCall, call(provider, { ...request, answer }))
   })
 
-const report = (entry: Report) => World.useSync(({ isDead, journal }) => void (isDead() || journal.push(entry)))
+const report = (entry: Report | Action) =>
+  World.useSync(({ isDead, journal }) => void (isDead() || journal.push(entry)))
 
 const interpretRequest = (execution: string, { name, retry, settleMillis, timeoutMillis }: Request): Body =>
   DgenWorkflow.compensable({
@@ -181,19 +183,24 @@ const interpret = (execution: string, node: Node): Body => {
   }
 }
 
+/** The first step of a faulty version. The executions of the other version do not fit it, and its own do not fit that version. */
+const newStep = (execution: string) =>
+  World.use(({ isFaulty }) =>
+    isFaulty(NEW_STEP) ? Activity.make({ name: "audit", execute: report({ kind: "changed", execution }) }) : Effect.void
+  )
+
 export const workersOf = ({ hasFinalizer, root, suspendsOnFailure }: Saga) => {
   const order = Effect.fnUntraced(function*({ name }: { readonly name: string }) {
     if (hasFinalizer) {
       yield* Workflow.addFinalizer(() => plainUndo(name, FINALIZER))
       yield* report({ kind: "finalizer", execution: name, name: FINALIZER })
     }
-    const names = yield* interpret(name, root)
+    const names = yield* Effect.andThen(newStep(name), interpret(name, root))
     return (yield* World).isFaulty(BAD_RESULT) ? [""] : names
   })
-  const child = ({ name }: { readonly name: string }) =>
-    interpret(name, {
-      ...nodesOf(root).find((node) => name.endsWith(`/${node.name}`)) as Group,
-      kind: "sequence"
-    })
+  const child = ({ name }: { readonly name: string }) => {
+    const group = nodesOf(root).find((node) => name.endsWith(`/${node.name}`)) as Group
+    return Effect.andThen(newStep(name), interpret(name, { ...group, kind: "sequence" }))
+  }
   return Layer.merge(Order.annotate(Workflow.SuspendOnFailure, suspendsOnFailure).toLayer(order), Child.toLayer(child))
 }
