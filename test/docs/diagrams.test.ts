@@ -1,6 +1,7 @@
 /** Compares the Mermaid pictures of the documents with the code, and with each other. */
 import { assert, it } from "vitest"
 import { STATES } from "../../src/internal/jobs/definition/layout.ts"
+import { STATUSES } from "../../src/internal/workflows/storage/layout.ts"
 import { markdownBlocks } from "./documents.ts"
 
 const picturesOf = (page: string) => markdownBlocks(page).filter(({ language }) => language === "mermaid")
@@ -16,6 +17,10 @@ const statesOf = (page: string): ReadonlyArray<string> => {
 
 it("the picture of a job's states has the states of the code", () => {
   assert.deepStrictEqual(statesOf("docs/guides/jobs.md"), STATES.toSorted())
+})
+
+it("the picture of an execution's statuses has the statuses of the code", () => {
+  assert.deepStrictEqual(statesOf("docs/guides/operating-workflows.md"), STATUSES.toSorted())
 })
 
 it.each([

@@ -1,4 +1,4 @@
-/** Runs every command of the troubleshooting guide against a store that has the problems which the guide describes. */
+/** Runs every command of the pages on troubleshooting and workflow repairs, against a store with their problems. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schedule, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, SqliteBackend, Tenant } from "effect-dgen"
@@ -12,7 +12,9 @@ import { until } from "../../support/until.ts"
 import { run } from "./run.ts"
 import { subcommandsOf } from "./subcommands.ts"
 
-const guide = readText(path.join(import.meta.dirname, "../../../docs/operations/troubleshooting.md"))
+const guide = ["troubleshooting.md", "workflow-repairs.md"]
+  .map((page) => readText(path.join(import.meta.dirname, "../../../docs/operations", page)))
+  .join("\n")
 
 const folder = temporaryFolder()
 
@@ -144,6 +146,10 @@ const findCommands = (names: ReadonlyArray<string>): ReadonlyArray<ReadonlyArray
   return [...new Set(spans)]
     .map((text) => text.match(/'[^']*'|"[^"]*"|\S+/g)!.map((word) => word.replace(/^(['"])(.*)\1$/, "$2")))
     .filter(([name]) => names.includes(name!))
+    // A sentence can also name a command without its arguments.
+    .filter((words) => !/^(workflows [\w-]+( --force)?|deploy check)$/.test(words.join(" ")))
+    // These refuse this store's execution. test/docs/settleByHand.slow.test.ts runs them.
+    .filter(([, command]) => command !== "give-up" && command !== "terminate")
 }
 
 it.live("every command in the troubleshooting guide succeeds", () =>

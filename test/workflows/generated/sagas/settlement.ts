@@ -26,7 +26,8 @@ const settle = Effect.fnUntraced(function*(desk: Desk, settlement: Settlement) {
     if (provider.search(key, now) >= 0) undo(name)
     else journal.push({ kind: "missedByHand", execution, name })
   }
-  const hasSucceeded = (name: string) => steps.items.some((step) => step.name === name && step.outcome === "succeeded")
+  const hasSucceeded = (name: string) =>
+    steps.items.some((step) => step.name === name && step.exit?.outcome === "succeeded")
   const isLeft = (name: string) => isTerminated || unsettled.givenUp.flatMap(namesIn).includes(name)
   for (const { kind, name } of isOwed ? nodesOf(saga.root) : []) {
     const isTaken = (kind === "take" || kind === "debit") && hasSucceeded(name) && !hasSucceeded(`undo ${name}`)

@@ -1,0 +1,150 @@
+/** Follows "Settle by hand" with the CLI, after each way to give up or terminate that the page describes. */
+import { assert, it } from "@effect/vitest"
+import { Effect, Option, Schedule, Schema, type Scope } from "effect"
+import { DgenWorkflow, Jobs, type Tenant } from "effect-dgen"
+import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
+import { until, untilTrue } from "../support/until.ts"
+import { commandsOf, deploy, makeStore } from "./repairsPage.ts"
+
+const Order = Workflow.make("Order", {
+  payload: {},
+  error: Schema.Union([Schema.String, DgenWorkflow.NoAnswer]),
+  idempotencyKey: () => "a"
+})
+
+/** A `delayed` call gets no answer, and a `timedOut` one fails. Both arrive only when `settleTime` has passed. */
+type Answer = "ok" | "delayed" | "timedOut" | "rejected"
+
+const makeShop = () => {
+  const shop = {
+    send: "ok" as Answer,
+    compensate: "ok" as Answer,
+    /** The amount that the customer has paid, by the key of the charge. A second refund makes it negative. */
+    paid: new Map<string, number>(),
+    refundKeys: new Set<string>(),
+    underWay: [] as Array<() => void>,
+    stock: 1,
+    refund: (key: string) => void shop.paid.set(key, shop.paid.get(key)! - 100)
+  }
+  const call = (answer: Answer, arrive: () => void): Effect.Effect<void, unknown> => {
+    if (answer === "ok") return Effect.sync(arrive)
+    if (answer === "rejected") return Effect.fail(new Jobs.PermanentFailure())
+    shop.underWay.push(arrive)
+    return answer === "delayed" ? Effect.never : Effect.fail("timed out")
+  }
+  const changeStock = (name: string, by: number) =>
+    Activity.make({ name, execute: Effect.sync(() => void (shop.stock += by)) })
+  const pay = Effect.andThen(
+    Workflow.withCompensation(changeStock("take", -1), () => changeStock("return", 1)),
+    DgenWorkflow.compensable({
+      name: "charge",
+      success: Schema.String,
+      send: (key) => Effect.as(call(shop.send, () => shop.paid.has(key) || shop.paid.set(key, 100)), key),
+      find: (key) => Effect.sync(() => Option.liftPredicate(key, () => shop.paid.has(key))),
+      compensate: (charge, key) =>
+        call(shop.compensate, () => {
+          if (!shop.refundKeys.has(key)) shop.refund(charge)
+          shop.refundKeys.add(key)
+        }),
+      retry: Schedule.recurs(0),
+      timeout: "1 hour"
+    })
+  )
+  return Object.assign(shop, { pay })
+}
+
+type World = ReturnType<typeof makeShop> & Pick<ReturnType<typeof makeStore>, "cli">
+
+const [GIVE_UP, TERMINATE, GET] = commandsOf("Settle by hand") as [string, string, string]
+const [INTERRUPT_UNSAFE, TERMINATE_LISTING] = commandsOf("Terminate an execution") as [string, string]
+
+const keysIn = (output: string) => Array.from(output.matchAll(/"charge" with the key ([^\s,]+)/g), ([, key]) => key!)
+
+/** Takes the five steps, and returns the execution's status. */
+const settleByHand = Effect.fnUntraced(function*(world: World, command: string) {
+  const { cli, paid, refund, underWay } = world
+  const keys = keysIn(yield* cli(command))
+  const shown = yield* until(cli(GET), (text) => /^status +(succeeded|failed|interrupted)/m.test(text))
+  assert.deepStrictEqual(keysIn(shown.match(/^not undone .*/gm)!.join()), keys)
+  const status = /^status +(\w+)/m.exec(shown)![1]
+  if (status === "succeeded") return status
+  for (const arrive of underWay.splice(0)) arrive()
+  for (const key of keys) if (paid.get(key) === 100) refund(key)
+  if (/ take +1 +succeeded/.test(shown) && !/ return +1 +succeeded/.test(shown)) world.stock++
+  return status
+})
+
+const assertSettled = ({ paid, stock, underWay }: World) =>
+  assert.deepStrictEqual({ paid: [...paid.values()], stock, underWay }, { paid: [0], stock: 1, underWay: [] })
+
+type Services = WorkflowEngine.WorkflowEngine | Tenant.Tenant | Scope.Scope
+
+const test = (title: string, body: (world: World) => Effect.Effect<void, unknown, Services>) =>
+  it.live(title, () => {
+    const { cli, layer } = makeStore()
+    return Effect.provide(Effect.scoped(body(Object.assign(makeShop(), { cli }))), layer)
+  })
+
+const start = (body: Parameters<typeof Order.toLayer<Services | WorkflowEngine.WorkflowInstance>>[0]) =>
+  Effect.tap(deploy(Order.toLayer(body) as Parameters<typeof deploy>[0]), Order.execute({}, { discard: true }))
+
+const untilShown = ({ cli }: World, pattern: RegExp) => until(cli(GET), (text) => pattern.test(text))
+
+const soldOut = Effect.fail("sold out")
+
+for (const [state, answer] of [["has failed for good", "rejected"], ["is still under way", "timedOut"]] as const) {
+  test(
+    `after give-up of a refund that ${state}, the customer is refunded once`,
+    Effect.fnUntraced(function*(world) {
+      world.compensate = answer
+      yield* start(() => Effect.andThen(world.pay, soldOut))
+      yield* untilShown(world, /^problem .*the compensation of "charge"/m)
+      assert.include((yield* Effect.flip(world.cli(TERMINATE))).message, "workflows give-up")
+      const command = answer === "rejected" ? commandsOf("Give up a failed compensation")[0]! : GIVE_UP
+      assert.strictEqual(yield* settleByHand(world, command), "failed")
+      assertSettled(world)
+    })
+  )
+}
+
+for (const [call, callback] of [["charge", "send"], ["refund", "compensate"]] as const) {
+  test(
+    `after terminate while the ${call} is under way, the customer is refunded once`,
+    Effect.fnUntraced(function*(world) {
+      world[callback] = "delayed"
+      yield* start(() => Effect.andThen(world.pay, soldOut))
+      yield* untilTrue(() => world.underWay.length === 1)
+      assert.include((yield* Effect.flip(world.cli(GIVE_UP))).message, "workflows interrupt")
+      assert.include((yield* Effect.flip(world.cli(TERMINATE))).message, "workflows interrupt --unsafe")
+      yield* Effect.andThen(world.cli(INTERRUPT_UNSAFE), untilTrue(() => world.underWay.length === 2))
+      assert.strictEqual(yield* settleByHand(world, TERMINATE), "interrupted")
+      assertSettled(world)
+    })
+  )
+}
+
+const wait = (name: string) => DurableDeferred.await(DurableDeferred.make(name))
+
+test(
+  "after terminate under code that does not fit, the customer is refunded once",
+  Effect.fnUntraced(function*(world) {
+    const stop = yield* start(() => Effect.andThen(world.pay, wait("approval")))
+    yield* Effect.andThen(untilShown(world, /^waits for/m), stop)
+    yield* Effect.andThen(start(() => wait("audit")), world.cli("workflows interrupt Order a"))
+    yield* untilShown(world, /^problem .*workflows terminate/m)
+    assert.strictEqual(yield* settleByHand(world, TERMINATE_LISTING), "interrupted")
+    assertSettled(world)
+  })
+)
+
+test(
+  "after terminate of a success whose finalizer hangs, the order stays paid",
+  Effect.fnUntraced(function*(world) {
+    let hasBegun = false
+    const notify = Activity.make({ name: "notify", execute: Effect.suspend(() => (hasBegun = true, Effect.never)) })
+    yield* start(() => Effect.andThen(world.pay, Workflow.addFinalizer(() => notify)))
+    yield* Effect.andThen(untilTrue(() => hasBegun), world.cli(INTERRUPT_UNSAFE))
+    assert.strictEqual(yield* settleByHand(world, TERMINATE), "succeeded")
+    assert.deepStrictEqual([[...world.paid.values()], world.stock], [[100], 0])
+  })
+)
