@@ -71,5 +71,62 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     text: "timer, settleTimeMillis,",
     replacement: "timer, 0,",
     violation: /without a wait for a late request/
+  },
+  {
+    name: "an unsafe interrupt ends a stopped execution without its compensations",
+    file: "workflows/storage/stateMachine.ts",
+    text: "const change = { interrupt, interruptedAt:",
+    replacement:
+      "const change = { isTerminated: mode === \"unsafe\" && state.status === \"stopped\", interrupt, interruptedAt:",
+    violation: /is in effect after the end|has not run|terminate of \w+ is accepted without/
+  },
+  {
+    name: "give-up also skips the compensations that have not failed",
+    file: "workflows/run/finalizers.ts",
+    text: "this.givenUp.some((name) => name === fitToKey(nameOf(finalizer)) ||",
+    replacement: "this.givenUp.some((name) => true ||",
+    violation: /is in effect after the end|has not run/
+  },
+  {
+    name: "give-up does not return its requests",
+    file: "tools/admin/workflows/repairs.ts",
+    text: "requests: requestsOf(names)",
+    replacement: "requests: []",
+    violation: /left in effect by a command that has not returned it/
+  },
+  {
+    name: "terminate does not return a request that has no answer",
+    file: "tools/admin/workflows/repairs.ts",
+    text: "sent.some(isRefusal) ||",
+    replacement: "!sent.some(hasSucceeded) ||",
+    violation: /left in effect by a command that has not returned it/
+  },
+  {
+    name: "terminate is accepted where give-up applies",
+    file: "tools/admin/workflows/repairs.ts",
+    text: "state.problem.kind !== \"finalizer\"",
+    replacement: "true",
+    violation: /is accepted where give-up applies/
+  },
+  {
+    name: "terminate does not store its decision",
+    file: "tools/admin/workflows/repairs.ts",
+    text: "{ isTerminated: true, interrupt:",
+    replacement: "{ interrupt:",
+    violation: /after it was given up or terminated|is refused when it is repeated/
+  },
+  {
+    name: "resume repeats an expired compensation without force",
+    file: "tools/admin/workflows/repairs.ts",
+    text: "state.problem?.expired === undefined || force",
+    replacement: "true",
+    violation: /is accepted after twelve hours|was undone again after more than twelve hours/
+  },
+  {
+    name: "the workflow's own resume repeats an expired compensation",
+    file: "workflows/client/engineService.ts",
+    text: "if (problem?.expired === undefined) return",
+    replacement: "return",
+    violation: /was undone again after more than twelve hours/
   }
 ]
