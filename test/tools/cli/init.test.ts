@@ -26,6 +26,21 @@ it.live("the project tells npm to refuse a Node that the library does not suppor
     assert.deepStrictEqual(devEngines, { runtime: { name: "node", version: engines.node } })
   }))
 
+it.live("the project keeps its databases out of Git and of its image, with patterns that Docker accepts too", () =>
+  Effect.gen(function*() {
+    yield* init("ignored")
+    for (const file of [".gitignore", ".dockerignore"]) {
+      const patterns = fs.readFileSync(path.join(root, "ignored", file), "utf8").trim().split(/\r?\n/)
+      // Git and Docker agree only on names and on `*`. For example, Docker refuses a class that begins with a hyphen.
+      for (const pattern of patterns) assert.match(pattern, /^[\w.*-]+$/)
+      const isIgnored = (name: string) => patterns.some((pattern) => path.matchesGlob(name, pattern))
+      for (const name of ["dev.db", "dev.db-wal", "app.db.backup", "node_modules", ".env"]) {
+        assert.isTrue(isIgnored(name), name)
+      }
+      for (const name of ["src", "package.json", "package-lock.json"]) assert.isFalse(isIgnored(name), name)
+    }
+  }))
+
 it.live("init refuses a folder that has only a hidden file, and writes nothing", () =>
   Effect.gen(function*() {
     fs.mkdirSync(path.join(root, "used"))

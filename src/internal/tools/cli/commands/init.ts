@@ -63,7 +63,7 @@ const writeProject = (folder: string): boolean => {
   fs.mkdirSync(folder, { recursive: true })
   if (fs.readdirSync(folder).length > 0) return false
   copyContents(fileURLToPath(new URL("examples/starter", PACKAGE_ROOT)), folder)
-  // npm does not publish a file that is named `.gitignore`.
+  // npm does not publish a file that is named `.gitignore`. Docker reads the same patterns, and refuses some of Git's.
   fs.copyFileSync(path.join(folder, "gitignore"), path.join(folder, ".dockerignore"))
   fs.renameSync(path.join(folder, "gitignore"), path.join(folder, ".gitignore"))
   fs.writeFileSync(path.join(folder, "package.json"), `${JSON.stringify(makePackageJson(folder), undefined, 2)}\n`)
