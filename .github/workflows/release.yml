@@ -29,11 +29,8 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version: 24
-          registry-url: https://registry.npmjs.org
       - run: npm run pack:check
       - uses: changesets/action@v2
         with:
           version-script: npm run release:version
           publish-script: npx changeset publish
-        env:
-          NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}
