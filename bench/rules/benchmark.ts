@@ -13,7 +13,7 @@ const rule = (load: Settings["load"], file: string, replacements: Record<string,
 
 const COMMON_LIST = "store/transaction/contention/commonList.ts"
 const RESERVATION = "store/transaction/contention/reservation.ts"
-const CLAIM_HISTORY = "jobs/claim/claimHistory.ts"
+const CLAIM_HISTORY = "jobs/maintenance/claimHistory.ts"
 const SELECTION = "jobs/claim/selection.ts"
 const READ_HINT = "server/storage/readHint.ts"
 
@@ -30,7 +30,7 @@ export const RULES: Record<string, ReturnType<typeof rule>> = {
   delay: rule("transfers, saturated", RESERVATION, { "+ random *": "+ 0 *" }),
   spread: rule("backlog of jobs", CLAIM_HISTORY, { "this.hasLost ?": "false ?" }),
   removals: rule("keyed jobs as they arrive", CLAIM_HISTORY, { "this.removals / 4": "this.removals" }),
-  standbys: rule("trickle of jobs", "jobs/worker/claimBackoff.ts", { "=== MAX_DELAY_MILLIS": "=== Infinity" }),
+  standbys: rule("trickle of jobs", "jobs/claim/claimBackoff.ts", { "=== MAX_DELAY_MILLIS": "=== Infinity" }),
   roundRobin: rule("jobs of a key with a stuck job", SELECTION, { "this.#roundRobinSlots > 0": "false" }),
   roundRobinLimit: rule("fast jobs beside slow keys", SELECTION, { "this.#roundRobinSlots > 0": "true" }),
   groups: rule("durable actions", "jobs/worker/completer.ts", { "this.#groupedBatches === 0": "true" }),

@@ -21,7 +21,7 @@ import { place } from "../../../src/internal/server/hosting/placement.ts"
 import { pack } from "../../../src/internal/server/state/packs.ts"
 import { Agendas, EMPTY } from "../../../src/internal/server/storage/agenda/row.ts"
 import { Heartbeats } from "../../../src/internal/store/processes/processTables.ts"
-import { toKey } from "../../../src/internal/workflows/activities/idempotencyKeys.ts"
+import { toKey } from "../../../src/internal/workflows/run/idempotencyKeys.ts"
 import { fitToKey, STATUSES } from "../../../src/internal/workflows/storage/layout.ts"
 import { escape } from "./dump.ts"
 

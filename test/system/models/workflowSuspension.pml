@@ -78,7 +78,7 @@ inline free(i) {
 #define REJECT(i, reads) commits[i].state = (commits[i].state == SENT && (reads(i)) -> 0 : commits[i].state)
 #define WRITE(reads) REJECT(0, reads); REJECT(1, reads); REJECT(LATE, reads)
 
-/* The read conflicts: `workflows/run/lease.ts` (commit), `workflows/run/history.ts` (#readInbox), `workflows/activities/calls.ts` (transact). */
+/* The read conflicts: `workflows/run/lease.ts` (commit), `workflows/run/history.ts` (#readInbox), `workflows/run/calls.ts` (transact). */
 #ifdef WITHOUT_LEASE_CHECK
 #define JOB_ROW(i) false
 #else
@@ -169,7 +169,7 @@ attempt:
     c.found = (kind == LOAD -> history : c.news); c.sawInterrupt = isInterrupted
     c.sawDeadline = isPastDeadline && !((known | c.found) & RACE)
     if
-    :: kind == CHARGE -> /* `workflows/activities/calls.ts` (transact). A body that fails writes nothing. */
+    :: kind == CHARGE -> /* `workflows/run/calls.ts` (transact). A body that fails writes nothing. */
 #ifndef WITHOUT_STEP_READ
       c.found = c.found | history & STEP
 #endif

@@ -31,7 +31,7 @@ import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/pro
 import type * as Erased from "../../server/definition/types/erased.ts"
 import { checkInterruptedId, isExecutionId, parseToken } from "../../workflows/client/deferredTokens.ts"
 import { CurrentPromiseOperations } from "../../workflows/client/promiseOperations.ts"
-import { makePayload } from "../../workflows/start/payload.ts"
+import { makePayload } from "../../workflows/definition/payload.ts"
 import { type Bridge, inHandler } from "./bridge.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"

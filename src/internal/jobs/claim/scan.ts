@@ -15,7 +15,7 @@
  * 2. A job with undecodable data is postponed and eventually becomes dead, so it does not block its queue. A job with a
  *    damaged row is skipped. A queue entry that matches no row is cleared (`storage/indexes.ts`).
  * 3. A job whose leases keep expiring is a _suspect_: it may be crashing its process. The worker's `isolator` keeps
- *    suspects apart by _holding back_ jobs (`worker/poisonIsolation.ts`), which is unrelated to holding a key. A
+ *    suspects apart by _holding back_ jobs (`claim/poisonIsolation.ts`), which is unrelated to holding a key. A
  *    held-back job whose last lease has expired moves to the lane of suspects. Any other ends the scan of its lane.
  * 4. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
  * 5. A scan that claims fewer jobs than it may has held every key that it found at a limit, so the end of a running job
@@ -39,8 +39,8 @@ import type { RateLog } from "../storage/rateLimits.ts"
 import { Holds } from "../storage/readyKeys.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
 import { hasDeferredParentFailure, postponeUndecodable, recheckParents, start } from "../storage/stateMachine.ts"
-import { type PoisonIsolator, stageOf } from "../worker/poisonIsolation.ts"
 import { DeclinedJobs } from "./declinedJobs.ts"
+import { type PoisonIsolator, stageOf } from "./poisonIsolation.ts"
 import type { QueueEntry } from "./queueCursor.ts"
 import type { QueueVisit } from "./queueVisit.ts"
 import { type Choice, Selection } from "./selection.ts"

@@ -24,11 +24,11 @@ import { forkTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
 import { SharedWatch } from "../../store/watches/sharedWatch.ts"
-import { ClaimHistory } from "../claim/claimHistory.ts"
 import { damagedRowError } from "../definition/errors.ts"
 import { type JobKeys, SchedulesWatch } from "../definition/layout.ts"
 import { elementToMapKey, getJobKeys, type JobTypeModel } from "../definition/model.ts"
 import { getJobMetrics } from "../storage/metrics.ts"
+import { ClaimHistory } from "./claimHistory.ts"
 
 /**
  * Maximum number of unreadable jobs to log. Beyond this number, the jobs almost certainly share one cause, and further

@@ -36,12 +36,12 @@ import {
   sameElement,
   withJobScope
 } from "../definition/model.ts"
-import { prefetchSchedules } from "../schedules/row.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
 import { prefetchData, tryLoad } from "../storage/indexes.ts"
 import { Dependents, hasEnded, type ParentRef, readParents } from "../storage/parents.ts"
 import { removeJob } from "../storage/removal.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
+import { prefetchSchedules } from "../storage/scheduleRow.ts"
 import { requeue } from "../storage/stateMachine.ts"
 import {
   cursorAfter,

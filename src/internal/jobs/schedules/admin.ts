@@ -12,8 +12,8 @@ import { SchedulesWatch } from "../definition/layout.ts"
 import { jobOperation, type JobScope, validateElement } from "../definition/model.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
+import { type Row, Schedules } from "../storage/scheduleRow.ts"
 import { findRefusal, findRisk } from "./backfill.ts"
-import { type Row, Schedules } from "./row.ts"
 
 /**
  * Maximum number of requested runs whose jobs have not been added yet. Reaching the limit suggests that no process runs

@@ -10,7 +10,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import type { JobScope } from "../definition/model.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import { DeadRetention, readRetention } from "../storage/manifest.ts"
-import type { Row } from "./row.ts"
+import type { Row } from "../storage/scheduleRow.ts"
 import { formatTime } from "./watermark.ts"
 
 /** Returns whether a process that ran the schedule now would give a past occurrence its job. */

@@ -22,7 +22,7 @@
  *    name starts. The exception is a row that disappears as the store's `epoch` changes, which means that the store may
  *    have lost commits.
  * 6. A process that finds an occurrence handled by another one checks the next occurrence slightly late, so that the
- *    two do not keep conflicting (`worker/claimBackoff.ts`).
+ *    two do not keep conflicting (`claim/claimBackoff.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -52,6 +52,7 @@ import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
 import type { ObservedValue, SharedWatch } from "../../store/watches/sharedWatch.ts"
+import { ClaimBackoff } from "../claim/claimBackoff.ts"
 import { type InvalidOption } from "../definition/errors.ts"
 import { SchedulesWatch } from "../definition/layout.ts"
 import { invalidOption, type JobScope, type JobTypeModel } from "../definition/model.ts"
@@ -62,9 +63,8 @@ import { addInScope } from "../operations/operations.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { hasEnded } from "../storage/parents.ts"
-import { ClaimBackoff } from "../worker/claimBackoff.ts"
+import { type Row, Schedules } from "../storage/scheduleRow.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
-import { type Row, Schedules } from "./row.ts"
 import {
   displacedBy,
   effectiveCatchUpWindow,

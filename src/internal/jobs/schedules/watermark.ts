@@ -27,8 +27,8 @@
 import * as DateTime from "effect/DateTime"
 import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
 import { exceedsClockSkew, MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
+import type { Row } from "../storage/scheduleRow.ts"
 import type { CronSchedule } from "./options.ts"
-import type { Row } from "./row.ts"
 
 /** Maximum interval between heartbeats in the row, in milliseconds. A short `catchUpWindow` shortens the interval. */
 const MAX_HEARTBEAT_INTERVAL_MILLIS = 12 * 3_600_000

@@ -35,7 +35,6 @@ import type { Lane } from "../definition/lanes.ts"
 import type { State } from "../definition/layout.ts"
 import { DATA_LIMIT_BYTES, decodeData, type JobScope, MAX_TIME_MILLIS } from "../definition/model.ts"
 import { nextRetry, TOLERATED_EXPIRIES } from "../definition/retry.ts"
-import { recordRequeue } from "../schedules/row.ts"
 import { currentOrder } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import {
@@ -52,6 +51,7 @@ import { load, writeJob, writeJobAndResumeKey } from "./indexes.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
 import { hasEnded } from "./parents.ts"
 import { makeBody, readData, type StoredJobRow } from "./row.ts"
+import { recordRequeue } from "./scheduleRow.ts"
 
 /** Returns the row in a new state, with no lease. */
 const withoutLease = (row: StoredJobRow, state: State): StoredJobRow => ({

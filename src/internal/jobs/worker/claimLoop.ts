@@ -43,18 +43,18 @@ import {
   type ScanEnd,
   transactClaim
 } from "../claim/claim.ts"
+import { ClaimBackoff } from "../claim/claimBackoff.ts"
 import { awaitsDeclinedUntil } from "../claim/declinedJobs.ts"
+import type { PoisonIsolator } from "../claim/poisonIsolation.ts"
 import type { ClaimAttempt, ClaimRequest } from "../claim/scan.ts"
 import { elementToMapKey, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { JobRows } from "../storage/row.ts"
-import { ClaimBackoff } from "./claimBackoff.ts"
 import { completeJobs, type Completion, CompletionQueue, prefetchCompletions } from "./completer.ts"
 import { closeRecord, type HeldRecord, keysOfRecord } from "./heldRecords.ts"
 import { checkWorker, dueOfWorker } from "./idleCheck.ts"
 import { type LeaseCallbacks, type LeasedJob, LeaseManager, makeLeasedJob } from "./leases.ts"
-import type { PoisonIsolator } from "./poisonIsolation.ts"
 import { reportBusySlots } from "./slotGauge.ts"
 
 /** Maximum number of jobs that one iteration claims. */

@@ -14,13 +14,13 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
+import type { ClaimBackoff } from "../claim/claimBackoff.ts"
 import { earliestDueTime } from "../claim/dueTime.ts"
 import { elementToMapKey, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { countStates } from "../operations/list.ts"
 import { getJobMetrics, recordJobActivity } from "../storage/metrics.ts"
 import { StoredSettings } from "../storage/settings.ts"
-import type { ClaimBackoff } from "./claimBackoff.ts"
 
 /** Minimum interval between samples, in milliseconds. */
 const MIN_SAMPLE_INTERVAL_MILLIS = 1_000

@@ -29,6 +29,7 @@ import { reportDelay } from "../../store/overload/delayGauge.ts"
 import { addWorkerShutdown } from "../../store/tenant/workerGroup.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
+import { PoisonIsolator } from "../claim/poisonIsolation.ts"
 import type { ClaimedJob, ClaimRequest } from "../claim/scan.ts"
 import {
   ClaimLoop,
@@ -40,7 +41,6 @@ import {
 import type { HandlerOutcome } from "./completer.ts"
 import { HandlerPool, type WorkerSetup } from "./handlerPool.ts"
 import { type LeasedJob, type LeaseManager, makeLeasedJob } from "./leases.ts"
-import { PoisonIsolator } from "./poisonIsolation.ts"
 import { sampleQueue } from "./queueGauges.ts"
 
 /**

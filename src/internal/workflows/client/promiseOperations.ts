@@ -8,7 +8,7 @@ import type * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
-import type { StartOptions, StartResult } from "../start/startTxTypes.ts"
+import type { StartOptions, StartResult } from "../definition/publicTypes.ts"
 
 /**
  * What `completeTx` has done with a signal:

@@ -8,7 +8,7 @@
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
-import { toFunctionKey } from "../activities/idempotencyKeys.ts"
+import { toFunctionKey } from "../run/idempotencyKeys.ts"
 import { firstAttemptOf } from "../storage/firstAttempts.ts"
 import * as Layout from "../storage/layout.ts"
 import { hasSucceeded, isDiscardedBy, isRefusal, type Recorded } from "./fromStep.ts"

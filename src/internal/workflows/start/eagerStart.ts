@@ -25,11 +25,11 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { MIN_HIT_STREAK, speculate } from "../../store/transaction/reads/speculation.ts"
 import { needsWarmUp, withWarmUp } from "../../store/transaction/reads/warmUp.ts"
 import { allowLateNotification } from "../../store/watches/watch.ts"
+import type { Queueing } from "../definition/limitsAndOptions.ts"
 import type { LeasedRows } from "../run/lease.ts"
 import { type Address, type Entry, expectEmpty, keyOf, neighbourKeys, type State } from "../storage/layout.ts"
 import type { StoredPayload } from "../storage/payloads.ts"
 import * as Executions from "../storage/stateMachine.ts"
-import type { Queueing } from "./limitsAndOptions.ts"
 
 /** The state of an execution, and its stored exit or the cause of its suspension. */
 export interface Status {

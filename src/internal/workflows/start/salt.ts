@@ -17,7 +17,7 @@ import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { identitiesOf, SideEffectIdentities } from "../../store/transaction/identities.ts"
-import type { Call } from "../activities/calls.ts"
+import type { Call } from "../run/calls.ts"
 import { CurrentFrame } from "../run/runState.ts"
 import { type Address, toAddressKey } from "../storage/layout.ts"
 

@@ -4,9 +4,9 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Workflow from "effect/workflow/Workflow"
-import { currentStarter } from "../start/startingServer.ts"
 import { computeExecutionId, keyOf, toStoredKey } from "./executionKeys.ts"
 import type { Address, Masked, Origin } from "./layout.ts"
+import { currentStarter } from "./startingServer.ts"
 import { checkStorable, encodeValue, storedMaskOf } from "./values.ts"
 
 export interface StoredPayload extends Masked, Origin {

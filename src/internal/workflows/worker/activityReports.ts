@@ -22,11 +22,11 @@ import { allReads } from "../../base/runtime/eager.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
+import { idsOf } from "../run/failureLog.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Run, RunOwner } from "../run/runState.ts"
 import { type Address, type FailingActivity, formatAddress, fromEventKey, Steps, Waits } from "../storage/layout.ts"
 import { writeWaits } from "../storage/stateMachine.ts"
-import { idsOf } from "./failureLog.ts"
 
 const REPORT_MILLIS = 1_000
 

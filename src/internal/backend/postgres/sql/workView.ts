@@ -35,7 +35,7 @@ const jobs = (s: string): Source => {
   }
 }
 
-/** The positions in a schedule's row (`jobs/schedules/row.ts`), whose first field is its format. */
+/** The positions in a schedule's row (`jobs/storage/scheduleRow.ts`), whose first field is its format. */
 const SCHEDULE = { next: 7, heartbeat: 8, isPaused: 9, requestedRuns: 10, window: 16 }
 
 /** MessagePack's code of an array without elements. */

@@ -14,9 +14,9 @@
  *    It therefore commits before the next activity has an effect, and every replay that finds it gets as far as the
  *    patch.
  */
-import type { History } from "../run/history.ts"
+import type { EventLoop } from "../replay/eventLoop.ts"
 import { formatEvent, fromEventKey, toEventKey } from "../storage/layout.ts"
-import type { EventLoop } from "./eventLoop.ts"
+import type { History } from "./history.ts"
 
 /** The value of a marker: the part of the workflow that must ask for it in a replay, if any. */
 type Asker = "function" | "finalizer" | "retired"

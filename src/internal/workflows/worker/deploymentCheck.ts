@@ -18,12 +18,12 @@ import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { recordOffers } from "../durableQueue/offers.ts"
+import * as Replay from "../run/divergence.ts"
 import { History } from "../run/history.ts"
 import { Run } from "../run/runState.ts"
 import { type Execute, startFunction } from "../run/workflowFunction.ts"
 import { computeExecutionId, keyOf } from "../storage/executionKeys.ts"
 import { INTERRUPT, START } from "../storage/layout.ts"
-import * as Replay from "./divergence.ts"
 
 /** What `startWorkflowWorker` would get: the workflow, its function, and the context of the fiber that registers it. */
 export interface RegisteredWorkflow<E = unknown> {

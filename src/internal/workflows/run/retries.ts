@@ -20,10 +20,10 @@ import { BACKOFF_PREFIX, SLEEP_PREFIX } from "../../base/platform/effectInternal
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
-import type { FunctionContext } from "../run/functionContext.ts"
-import type { History } from "../run/history.ts"
 import type { AnyExit } from "../storage/exits.ts"
 import { type Address, type FailingActivity, formatAddress } from "../storage/layout.ts"
+import type { FunctionContext } from "./functionContext.ts"
+import type { History } from "./history.ts"
 
 /** Matches the step and the sleep of a backoff. They have the name of the retry, and the number of the failed attempt. */
 const BACKOFF = new RegExp(`^(${SLEEP_PREFIX})?${BACKOFF_PREFIX}(.*)/(\\d+)$`, "s")

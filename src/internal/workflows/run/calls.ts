@@ -34,13 +34,9 @@ import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { BACKOFF_PREFIX } from "../../base/platform/effectInternals.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Transaction } from "../../store/transaction/service.ts"
-import { recordMetric } from "../metrics.ts"
 import type { EventLoop, Source, Wait } from "../replay/eventLoop.ts"
 import { FiberStates } from "../replay/fiberStates.ts"
 import type { Mark } from "../replay/marks.ts"
-import type { Finalizers } from "../run/finalizers.ts"
-import type { History } from "../run/history.ts"
-import type { Lease, Transactor } from "../run/lease.ts"
 import { defectExit, encodeDefect, toStoredExit } from "../storage/exits.ts"
 import {
   type Address,
@@ -51,6 +47,10 @@ import {
   toEventKey,
   writeEntry
 } from "../storage/layout.ts"
+import { recordMetric } from "../storage/metrics.ts"
+import type { Finalizers } from "./finalizers.ts"
+import type { History } from "./history.ts"
+import type { Lease, Transactor } from "./lease.ts"
 
 /** A call that runs in a fiber of its own. */
 export interface Call {

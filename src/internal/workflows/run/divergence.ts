@@ -18,10 +18,10 @@ import * as Exit from "effect/Exit"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
-import type { Run } from "../run/runState.ts"
+import { MAX_OPS, type Wait } from "../replay/eventLoop.ts"
+import { type Ending, keyOfId } from "../replay/marks.ts"
 import { formatEvent } from "../storage/layout.ts"
-import { MAX_OPS, type Wait } from "./eventLoop.ts"
-import { type Ending, keyOfId } from "./marks.ts"
+import type { Run } from "./runState.ts"
 
 /** Time for which a run waits for something other than an event before it reports that. */
 export const HOLD_TIMEOUT_MILLIS = 10_000

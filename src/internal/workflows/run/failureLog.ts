@@ -14,8 +14,8 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { isIgnoredCause, logFinalFailure } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { type Frame, type Run, withFrame } from "../run/runState.ts"
 import { type Address, formatAddress, type State, toEventKey, Waits } from "../storage/layout.ts"
+import { type Frame, type Run, withFrame } from "./runState.ts"
 
 const childKey = ({ id, workflow }: Address): string => toEventKey(["child", workflow, id])
 

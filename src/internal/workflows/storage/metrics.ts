@@ -2,8 +2,15 @@
 import * as Effect from "effect/Effect"
 import { identity } from "effect/Function"
 import * as Metric from "effect/Metric"
-import { allSeries, byLabel, counter, type Labels, recordMetricSync, seriesByLabel } from "../base/telemetry/metrics.ts"
-import type { Attempt } from "../store/transaction/attempt/attempt.ts"
+import {
+  allSeries,
+  byLabel,
+  counter,
+  type Labels,
+  recordMetricSync,
+  seriesByLabel
+} from "../../base/telemetry/metrics.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
 const started = counter("effect_dgen_workflows_started_total", "Executions that were started")
 const ended = counter("effect_dgen_workflows_ended_total", "Executions that finished, by status")
