@@ -27,23 +27,51 @@ const ANY_DEPENDENTS = { numberOfDependentsLessThan: 100 }
 
 const SERVER = "^src/internal/server"
 
-/** The folders of src/internal/server, lowest first. */
-const SERVER_FOLDERS = ["definition", "state", "storage", "features", "core", "extensions", "hosting", "api"]
+/** The layers whose folders have an order too, each with its folders, lowest first. */
+const FOLDERS = {
+  jobs: ["definition", "storage", "maintenance", "claim", "subscriptions", "operations", "schedules", "worker"],
+  server: ["definition", "state", "storage", "features", "core", "extensions", "hosting", "api"],
+  workflows: [
+    "definition",
+    "replay",
+    "storage",
+    "run",
+    "activities",
+    "durableQueue",
+    "maintenance",
+    "retry",
+    "start",
+    "worker",
+    "client"
+  ]
+}
+
+const folderRules = Object.entries(FOLDERS).flatMap(([layer, folders]) => {
+  const root = `^src/internal/${layer}`
+  return [
+    ...folders.slice(0, -1).map((folder, index) => {
+      const higher = folders.slice(index + 1)
+      return {
+        name: `${layer}-${folder}-imports-downward`,
+        comment: `${layer}/${folder} may not import from ${higher.join(", ")}. Move the shared code down.`,
+        from: { path: `${root}/${folder}/` },
+        to: { path: `${root}/(${higher.join("|")})/` }
+      }
+    }),
+    {
+      name: `every-${layer}-module-has-a-folder`,
+      comment: `Move the file into one of these folders of ${layer}: ${folders.join(", ")}.`,
+      from: {},
+      module: { path: `${root}/`, pathNot: `${root}/(${folders.join("|")})/`, ...ANY_DEPENDENTS }
+    }
+  ]
+})
 
 /** Declares `Batch`, which carries the index writer from one message to the next. */
 const BATCH_MODEL = `${SERVER}/core/pipeline/model\\.ts$`
 const INDEX_WRITER = `${SERVER}/features/indexes/writer\\.ts$`
 
 const serverRules = [
-  ...SERVER_FOLDERS.slice(0, -1).map((folder, index) => {
-    const higher = SERVER_FOLDERS.slice(index + 1)
-    return {
-      name: `server-${folder}-imports-downward`,
-      comment: `server/${folder} may not import from ${higher.join(", ")}. Move the shared code down.`,
-      from: { path: `${SERVER}/${folder}/` },
-      to: { path: `${SERVER}/(${higher.join("|")})/` }
-    }
-  }),
   ...["features", "extensions"].map((folder) => ({
     name: `server-${folder}-are-independent`,
     comment: `The ${folder} may not import each other. Move the shared code down.`,
@@ -62,13 +90,7 @@ const serverRules = [
     name: "server-core-uses-features-through-steps",
     comment: "In server/core, only steps/ may import a feature. Call the feature from a named step.",
     ...imports
-  })),
-  {
-    name: "every-server-module-has-a-folder",
-    comment: `Move the file into one of these folders of server: ${SERVER_FOLDERS.join(", ")}.`,
-    from: {},
-    module: { path: `${SERVER}/`, pathNot: `${SERVER}/(${SERVER_FOLDERS.join("|")})/`, ...ANY_DEPENDENTS }
-  }
+  }))
 ]
 
 const rules = [
@@ -78,6 +100,7 @@ const rules = [
     from: { path: pathsOf(layer) },
     to: { path: layers.slice(index + 1).flatMap(pathsOf) }
   })),
+  ...folderRules,
   ...serverRules,
   {
     name: "no-cycles",

@@ -51,15 +51,16 @@ import { commitSqlStep } from "./internal/workflows/activities/sqlActivities.ts"
 import { checkInterruptedId } from "./internal/workflows/client/deferredTokens.ts"
 import { makeEngine } from "./internal/workflows/client/engineService.ts"
 import { requireOwnTenant } from "./internal/workflows/client/ownTenant.ts"
-import {
-  type CompleteResult,
-  CurrentPromiseOperations,
-  type PromiseOperations
-} from "./internal/workflows/client/promiseOperations.ts"
+import { CurrentPromiseOperations, type PromiseOperations } from "./internal/workflows/client/promiseOperations.ts"
 import { parseTarget } from "./internal/workflows/client/signalTarget.ts"
 import * as FlowControl from "./internal/workflows/definition/limitsAndOptions.ts"
 import { makePayload } from "./internal/workflows/definition/payload.ts"
-import type { ExecutionEnd, StartOptions, StartResult } from "./internal/workflows/definition/publicTypes.ts"
+import type {
+  CompleteResult,
+  ExecutionEnd,
+  StartOptions,
+  StartResult
+} from "./internal/workflows/definition/publicTypes.ts"
 import { removeWithChildren } from "./internal/workflows/maintenance/removal.ts"
 import { deriveKey } from "./internal/workflows/run/idempotencyKeys.ts"
 import { chooseSaltTx, describeStart } from "./internal/workflows/start/salt.ts"
@@ -76,8 +77,7 @@ import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 export { NoAnswer } from "./internal/workflows/activities/noAnswer.ts"
-export type { CompleteResult } from "./internal/workflows/client/promiseOperations.ts"
-export type { ExecutionEnd, StartResult } from "./internal/workflows/definition/publicTypes.ts"
+export type { CompleteResult, ExecutionEnd, StartResult } from "./internal/workflows/definition/publicTypes.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.

@@ -21,8 +21,9 @@ import { place } from "../../../src/internal/server/hosting/placement.ts"
 import { pack } from "../../../src/internal/server/state/packs.ts"
 import { Agendas, EMPTY } from "../../../src/internal/server/storage/agenda/row.ts"
 import { Heartbeats } from "../../../src/internal/store/processes/processTables.ts"
+import { fitToKey } from "../../../src/internal/workflows/definition/fitToKey.ts"
 import { toKey } from "../../../src/internal/workflows/run/idempotencyKeys.ts"
-import { fitToKey, STATUSES } from "../../../src/internal/workflows/storage/layout.ts"
+import { STATUSES } from "../../../src/internal/workflows/storage/layout.ts"
 import { escape } from "./dump.ts"
 
 const id = new Uint8Array(20).fill(0x69)

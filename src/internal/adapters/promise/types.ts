@@ -8,8 +8,7 @@ import type { Job, JobType, NewJob, Parent, ParentResult, WorkerOptions } from "
 import type * as Tuple from "../../../Tuple.ts"
 import type { TimerOptions } from "../../server/definition/options.ts"
 import type * as Protocol from "../../server/definition/protocol.ts"
-import type { CompleteResult } from "../../workflows/client/promiseOperations.ts"
-import type { StartOptions } from "../../workflows/definition/publicTypes.ts"
+import type { CompleteResult, StartOptions } from "../../workflows/definition/publicTypes.ts"
 
 /**
  * The option of every operation. An abort rejects the promise, or ends the iterator, with the signal's `reason`. It does

@@ -7,7 +7,7 @@
  * expression and time zone. During a deploy, processes with different expressions share the row, and `displaced` keeps the
  * progress of those that did not write it last.
  *
- * Owner: one fiber per layer. Any number of processes can run the same schedule. The schedule's row (row.ts) stores the
+ * Owner: one fiber per layer. Any number of processes can run the same schedule. The schedule's row stores the
  * watermark, the time up to which all occurrences are handled.
  *
  * 1. The transaction that adds the jobs also reads and writes the row, so each occurrence is handled at most once

@@ -24,7 +24,7 @@ import { hasSecret } from "../../base/redaction/deriveMask.ts"
 import { isUnreadableSecretError } from "../../base/redaction/unreadableSecret.ts"
 import { type ContinuationSource, getContinuationSource } from "../../jobs/definition/continuation.ts"
 import { FLOW_RULES, LEASE_TIMEOUT, MAX_TIME_MILLIS, PRIORITY } from "../../jobs/definition/model.ts"
-import { fitToKey, type State } from "../storage/layout.ts"
+import { fitToKey } from "./fitToKey.ts"
 
 /** The value is validated when it is used, because `annotate` cannot fail. */
 export const Limits = Context.Reference<object>("effect-dgen/DgenWorkflow/Limits", { defaultValue: () => ({}) })
@@ -142,7 +142,10 @@ export const concurrencyKeyOf = (workflow: Workflow.Any, payload: unknown): Uint
 }
 
 /** How the job of a new execution is queued, and who learns of its end. */
-export interface Queueing extends Pick<State, "concurrencyKey" | "priority"> {
+export interface Queueing {
+  /** The packed key. */
+  readonly concurrencyKey?: Uint8Array | undefined
+  readonly priority?: number | undefined
   readonly delayMillis: number
   readonly onEnd: ContinuationSource | undefined
 }

@@ -1,4 +1,7 @@
-/** The types of `startTx`. They import no unstable module of Effect, so the stable promise clients can use them. */
+/**
+ * The public types of `startTx` and `completeTx`. They import no unstable module of Effect, so the stable promise clients
+ * can use them.
+ */
 import type * as Duration from "effect/Duration"
 import type { Continuation } from "../../jobs/definition/continuation.ts"
 
@@ -61,3 +64,18 @@ export interface StartResult {
   /** `false` if the execution already existed, finished or not. The options, including `onEnd`, then had no effect. */
   readonly started: boolean
 }
+
+/**
+ * What `completeTx` has done with a signal:
+ *
+ * - `"stored"`: the execution has not ended, and gets the signal if it awaits the deferred. The signal can still lose a
+ *   race, for example against a timeout.
+ * - `"storedBeforeStart"`: the execution does not exist. It gets the signal if it starts within the engine's `retention`.
+ * - `"alreadyCompleted"`: an earlier exit stays, whether or not the execution has ended.
+ * - `"afterEnd"`: the execution has ended. A failed one gets the signal only if an operator retries it.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type CompleteResult = "stored" | "storedBeforeStart" | "alreadyCompleted" | "afterEnd"

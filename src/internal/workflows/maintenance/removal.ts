@@ -14,6 +14,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { genericJobScope } from "../../jobs/definition/model.ts"
 import { eraseJob } from "../../jobs/storage/removal.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
 import { toQueueJob } from "../durableQueue/jobNames.ts"
 import * as Layout from "../storage/layout.ts"
 import * as Executions from "../storage/stateMachine.ts"
@@ -49,7 +50,7 @@ export const erase = (tx: Attempt, address: Layout.Address, state: Layout.State 
  * leave a job, through which they expire, but no state row.
  */
 export const eraseEarlySignals = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
-  const jobKey = Executions.jobScopeOf(tx, address).keys.job(Layout.fitToKey(address.id))
+  const jobKey = Executions.jobScopeOf(tx, address).keys.job(fitToKey(address.id))
   const [state, job] = yield* allReads([tx.get(Layout.keyOf(tx, address, "state")), tx.get(jobKey)])
   if (state !== undefined || job === undefined) return false
   yield* erase(tx, address, undefined)

@@ -8,6 +8,7 @@
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
 import { toFunctionKey } from "../run/idempotencyKeys.ts"
 import { firstAttemptOf } from "../storage/firstAttempts.ts"
 import * as Layout from "../storage/layout.ts"
@@ -38,7 +39,7 @@ export const listDiscardedRequests = (
   const salt = entries.get(Layout.START)?.salt ?? ""
   return [...entries.values()].flatMap(({ request: name }): ReadonlyArray<DiscardedRequest> => {
     if (name === undefined) return []
-    const steps = stepsByName.get(Layout.fitToKey(name)) ?? []
+    const steps = stepsByName.get(fitToKey(name)) ?? []
     if (steps.length > 0 && !steps.some(isDiscarded)) return []
     const request = { name, key: toFunctionKey(salt, id, name) }
     const exits = steps.map((key) => entries.get(key))

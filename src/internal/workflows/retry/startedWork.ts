@@ -10,6 +10,7 @@ import * as Effect from "effect/Effect"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
 import * as Layout from "../storage/layout.ts"
 import { hasSucceeded, nameOf, type Recorded } from "./fromStep.ts"
 
@@ -66,7 +67,7 @@ export const listStartedLater = (
   const { entries, events, stored } = history
   const keys = new Set([...entries.keys(), ...events.map(({ key }) => key)])
   const all = [...keys].flatMap((key) => toStartedWork(history, key) ?? [])
-  const isFrom = (key = "") => from !== undefined && key !== "" && nameOf(key) === Layout.fitToKey(from)
+  const isFrom = (key = "") => from !== undefined && key !== "" && nameOf(key) === fitToKey(from)
   const ownStarts = new Set(all.flatMap(({ result, starts }) => isFrom(result) ? starts : []))
   const begin = stored.find(({ key }) => ownStarts.has(key))?.index ?? Infinity
   const earlier = new Set(events.slice(0, cut).filter(({ index }) => index < begin).map(({ key }) => key))

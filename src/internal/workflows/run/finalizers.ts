@@ -32,16 +32,9 @@ import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { wrapFinalizers } from "../../base/platform/effectInternals.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
-import {
-  type Address,
-  COMPENSATION,
-  fitToKey,
-  formatAddress,
-  listGivenUp,
-  type Path,
-  UNSETTLED
-} from "../storage/layout.ts"
+import { type Address, COMPENSATION, formatAddress, listGivenUp, type Path, UNSETTLED } from "../storage/layout.ts"
 import type { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 

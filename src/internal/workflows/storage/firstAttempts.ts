@@ -9,7 +9,8 @@
  * 2. Only an operator starts the time again: with a forced `resume` for an activity that has stopped the execution because
  *    its time is over, and with a forced retry for a request without an answer.
  */
-import { type Entry, fitToKey, type Path } from "./layout.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
+import { type Entry, type Path } from "./layout.ts"
 
 /** The time after its first attempt for which an activity may be repeated. It is half of what providers usually allow. */
 const MAX_REPEAT_MILLIS = 12 * 3_600_000

@@ -19,6 +19,7 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { fitToKey } from "../../../workflows/definition/fitToKey.ts"
 import { hasSucceeded, isRefusal } from "../../../workflows/retry/fromStep.ts"
 import { undoNameOf } from "../../../workflows/run/compensations.ts"
 import { EXPIRY_REMEDY, nameOfCompensation } from "../../../workflows/run/finalizers.ts"
@@ -182,7 +183,7 @@ export const giveUp = Effect.fnUntraced(function*(input: Layout.Address) {
     return yield* refuseCommand(address, state, "it has no failed compensation or finalizer to give up")
   }
   const requestsOf = (givenUp: ReadonlyArray<Tuple.Element>) =>
-    open.filter(({ name }) => givenUp.includes(Layout.fitToKey(nameOfCompensation(name))))
+    open.filter(({ name }) => givenUp.includes(fitToKey(nameOfCompensation(name))))
   const givenUp = [...earlier.givenUp, ...names]
   writeUnsettled(tx, address, { givenUp, requests: requestsOf(givenUp) })
   yield* Executions.replaceRun(tx, address, state, { problem: undefined, cachedRun: undefined })
