@@ -578,7 +578,7 @@ export const at = <const State, const Tuid = Tuple.Tuple>(
  *
  * class Old extends DgenServer.Service<Old>()("Cart", { state: CartV1, messages }) {}
  * class Cart extends DgenServer.Service<Cart>()("Cart", {
- *   state: DgenServer.versions(CartV1).to(CartV2, (v1) => ({ owner: null, items: v1.lines })),
+ *   state: DgenServer.versions(CartV1).to(CartV2, ({ lines, ...rest }) => ({ ...rest, owner: null, items: lines })),
  *   messages
  * }) {}
  *

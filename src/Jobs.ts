@@ -214,7 +214,7 @@ export interface JobType<in out A> {
    *   }))
    *   for (const words of [300, 120]) {
    *     const page = Option.getOrThrow(yield* Pages.accept())
-   *     yield* Tenant.transact(Pages.finish(page, { words }))
+   *     yield* Tenant.transact(Pages.finish(page, { ...page.data, words }))
    *   }
    *   const book = Option.getOrThrow(yield* Books.accept())
    *   const pages = yield* Tenant.transact(Books.results(book.id, Pages))
@@ -643,7 +643,7 @@ export interface JobType<in out A> {
  * const program = Effect.gen(function*() {
  *   yield* Tenant.transact(Greetings.add("first", { name: "Ada" }))
  *   const job = Option.getOrThrow(yield* Greetings.accept())
- *   yield* Tenant.transact(Greetings.finish(job, { name: `${job.data.name} Lovelace` }))
+ *   yield* Tenant.transact(Greetings.finish(job, { ...job.data, name: `${job.data.name} Lovelace` }))
  *   return yield* Tenant.transact(Greetings.getData("first"))
  * }).pipe(Effect.provide(Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))))
  *

@@ -60,7 +60,7 @@ export const OrderHost = Order.layerHost(Order.behaviour({
       const { executionId } = yield* DgenWorkflow.startTx(Checkout, { orderId: String(tuid[0]), attempt }, {
         onEnd: Order.continuation("CheckoutEnded", { tuid })
       })
-      return DgenServer.reply(undefined, { user, status: "paying", attempt, executionId })
+      return DgenServer.reply(undefined, { ...order, user, status: "paying", attempt, executionId })
     }),
     CheckoutEnded: Effect.fnUntraced(function*({ id, outcome }, order, { tuid }) {
       if (order === null || order.status === "paid") return DgenServer.noReply(order)

@@ -18,7 +18,7 @@ export const behaviour = Tally.behaviour({
   init: Effect.succeed({ last: {}, faults: [] }),
   handlers: {
     Count: ({ number, publisher }, state) => {
-      const previous = state.last[publisher] ?? 0
+      const previous = Object.hasOwn(state.last, publisher) ? state.last[publisher]! : 0
       const faults = number === previous + 1
         ? state.faults
         : [...state.faults, `${publisher}: ${number} came after ${previous}`]

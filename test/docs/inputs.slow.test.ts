@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Array, Effect, Layer } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { behaviour as tallyBehaviour, Tally } from "../../examples/cluster/tally.ts"
 import { downtime, listing, load, payloadsOf, runFor, scenario } from "./scenario.ts"
 
 const ORDERS = Array.makeBy(10, (number) => ["order", number])
@@ -99,3 +100,44 @@ scenario("no event that the chat accepts stops its projection into keys, or has 
   const { lagMillis, lastError } = yield* Tenant.transact(Admin.projections.get("Chat", "latest-by-author"))
   assert.deepStrictEqual([lagMillis, lastError], [0, undefined])
 })
+
+const INHERITED_NAMES = ["constructor", "__proto__", "toString"]
+
+const carts = await load(
+  "Cart, Host, OldCart, OldHost",
+  listing("docs/guides/migrations.md", "const V2", "const release1")
+)
+
+scenario("the migrated cart counts items that have the names of an object's inherited properties", function*() {
+  const addAll = (cart: any) => Effect.forEach(INHERITED_NAMES, (item) => send(cart.call("Add", item)))
+  yield* Effect.provide(Effect.flatMap(clientOf(carts.OldCart, ["ada"]), addAll), carts.OldHost)
+  yield* Layer.build(carts.Host)
+  const cart = yield* clientOf(carts.Cart, ["ada"])
+  yield* addAll(cart)
+  const { quantities } = (yield* send(cart.state)) as { quantities: object }
+  assert.sameDeepMembers(Object.entries(quantities), INHERITED_NAMES.map((item) => [item, 2]))
+})
+
+scenario("the cluster's tally counts publishers that have the names of an object's inherited properties", function*() {
+  const tally = yield* Tally.start(tallyBehaviour, { tuid: ["tally"] })
+  for (const publisher of INHERITED_NAMES) yield* tally.cast("Count", { publisher, number: 1 })
+  yield* Effect.sleep("1 minute")
+  const { faults, last } = (yield* tally.state)!
+  assert.sameDeepMembers(Object.entries(last), INHERITED_NAMES.map((publisher) => [publisher, 1]))
+  assert.deepStrictEqual(faults, [])
+})
+
+const TRANSACTIONS = "docs/guides/transactions.md"
+const accounts = await load(
+  "Account, importAccounts",
+  listing(TRANSACTIONS, "class Account", "const transfer"),
+  listing(TRANSACTIONS, "const importAccounts")
+)
+
+for (const [where, count] of [["within a batch", 2], ["in a later batch", 600]] as const) {
+  scenario(`the import of accounts refuses a name that is repeated ${where}, and imports nothing`, function*() {
+    const rows = Array.makeBy(count, (index) => ({ name: `user ${index % (count - 1)}`, amount: 5 }))
+    assert.include(yield* Effect.flip(send(accounts.importAccounts(rows))), { _tag: "RepeatedName", account: "user 0" })
+    assert.isUndefined(yield* send((yield* clientOf(accounts.Account, ["user 0"])).state))
+  })
+}

@@ -47,6 +47,7 @@ const blocksOf = <const Name extends string>(heading: string, ...names: Array<Na
 }
 
 const failoverSteps = blocksOf("Failing over", "check")
+const stopWaitingForStandbys = /`(ALTER SYSTEM .+?)` there, and then `(.+?)`/.exec(read(DOCUMENT))!.slice(1).join("; ")
 const restoreSteps = blocksOf("Restoring to a point in time", "prepare", "restore", "check")
 const poolerSteps = blocksOf("Running behind PgBouncer", "configuration", "layer")
 const managedSteps = blocksOf("Using a managed service", "role", "layer")
@@ -170,6 +171,7 @@ describe("the PostgreSQL procedures in the operating guide", () => {
         yield* standby.run(
           `rm -rf "$PGDATA"
           pg_basebackup --dbname ${primary.url} --pgdata "$PGDATA" --write-recovery-conf --checkpoint fast
+          echo "synchronous_standby_names = '*'" >> "$PGDATA/postgresql.conf"
           pg_ctl start --log "$LOG"`
         )
         yield* primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf()")
@@ -181,7 +183,7 @@ describe("the PostgreSQL procedures in the operating guide", () => {
         yield* primary.run("pg_ctl stop --mode immediate")
         const during = yield* Effect.forkChild(order(`during ${round}`))
         yield* standby.run("pg_ctl promote")
-        yield* standby.sql("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
+        yield* standby.sql(stopWaitingForStandbys)
         yield* Fiber.join(during)
         ;[primary, standby] = [standby, primary]
       }
