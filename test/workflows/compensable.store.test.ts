@@ -303,39 +303,30 @@ workflowSuite("compensable activities", (test) => {
       compensate: () => Effect.void,
       settleTime: 10
     }).pipe(Effect.mapError(String))
-  const edits: Record<string, readonly [hotel: (log: Array<string>) => Body, undone: ReadonlyArray<string>]> = {
-    "was renamed": [(log) => undoable(log, "inn"), []],
-    "cannot decode its result": [(log) => Effect.as(retyped(log), ""), ["find hotel"]]
+  const edits: Record<string, (log: Array<string>) => Body> = {
+    "was renamed": (log) => undoable(log, "inn"),
+    "cannot decode its result": (log) => Effect.as(retyped(log), "")
   }
-  for (const [edit, [hotel, undone]] of Object.entries(edits)) {
+  for (const [edit, hotel] of Object.entries(edits)) {
     withAndWithoutCache(
       test,
-      `an unsafe interrupt runs the compensations up to a compensable activity that ${edit}`,
+      `an unsafe interrupt waits for a rollback if a compensable activity ${edit}, and then compensates it`,
       (options) =>
         Effect.gen(function*() {
           const log: Array<string> = []
           const confirmed = Workflow.addFinalizer(() => Effect.ignore(awaitSignal("confirmed")))
           const trip = (hotel: Body) => inOrder(undoable(log, "car"), Effect.andThen(confirmed, hotel), awaitGate)
           const old = yield* startFlow(trip(undoable(log, "hotel")))
-          yield* Effect.all([start(), untilWaiting("gate"), old.stop, startFlow(trip(hotel(log)), options)])
-          yield* Effect.all([interrupt(false), untilStatus("stopped"), interrupt(true)])
-          yield* until(detailOf(), ({ status }) => status === "suspended" || status === "interrupted")
+          yield* Effect.all([start(), untilWaiting("gate"), old.stop])
+          const bad = yield* startFlow(trip(hotel(log)), options)
+          yield* Effect.all([interrupt(false), untilStatus("stopped"), interrupt(true), untilStatus("stopped")])
+          assert.deepStrictEqual(log, ["car", "hotel"])
+          yield* Effect.all([bad.stop, startFlow(trip(undoable(log, "hotel")), options), untilWaiting("confirmed")])
           yield* Effect.all([signal("confirmed"), result])
-          assert.deepStrictEqual(log, ["car", "hotel", ...undone, "undo car"])
+          assert.deepStrictEqual(log, ["car", "hotel", "undo hotel", "undo car"])
         })
     )
   }
-
-  test(
-    "an unsafe interrupt of a stopped execution compensates an attempt that has not ended, and does not repeat it",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      yield* startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel", Effect.never)))
-      yield* Effect.all([start(), untilTrue(() => log.includes("hotel")), Admin.workflows.stopAll("Flow", "car")])
-      yield* Effect.andThen(interrupt(true), untilStatus("interrupted"))
-      assert.deepStrictEqual(log, ["car", "hotel", "find hotel", "undo car"])
-    })
-  )
 
   test(
     "under SuspendOnFailure, the tools advise a retry, which repeats the refused request although a sibling has ended later",

@@ -1,7 +1,6 @@
 /** Tests that compensations which have begun go on as they began, in a replay and after a deployment. */
 import { assert } from "@effect/vitest"
 import { Effect, Schema } from "effect"
-import { Admin, Tenant } from "effect-dgen"
 import { DurableDeferred, Workflow } from "effect/workflow"
 import { untilTrue } from "../support/until.ts"
 import { failOnce, interrupt, result, resume, retry, test } from "./controlled.ts"
@@ -17,6 +16,7 @@ import {
   start,
   startFlow,
   storedSleep,
+  terminate,
   undoable,
   untilStatus,
   untilWaiting,
@@ -80,12 +80,12 @@ test("a run that is dropped while it compensates skips a compensation from insid
 })
 
 for (const [place, ending] of [["before", awaitSignal("new")], ["after", declined]] as const) {
-  test(`giving up code that diverges ${place} the function's end repeats no renamed compensation`, function*() {
+  test(`terminating code that diverges ${place} the function's end repeats no renamed compensation`, function*() {
     const log: Array<string> = []
     const old = inOrder(onFailure(inOrder(step(log, "refund"), awaitGate)), declined)
     const renamed = inOrder(onFailure(inOrder(storedSleep("pause", 10), step(log, "pay back"))), ending)
     yield* Effect.all([replayAtGate(old, Effect.void, renamed), resume, untilStatus("stopped")])
-    yield* Effect.all([Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true })), Effect.exit(result)])
+    yield* Effect.all([terminate, Effect.exit(result)])
     assert.deepStrictEqual(log, ["refund"])
   })
 }

@@ -6,7 +6,7 @@ import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { countChange, StatusChanges } from "../../src/internal/workflows/storage/counts.ts"
 import { jobScopeOf } from "../../src/internal/workflows/storage/stateMachine.ts"
 import { inTenant, interceptedTenant, touches } from "../server/support.ts"
-import { awaitGate, finish, Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
+import { awaitGate, awaitSignal, finish, Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
 import { step, workflowSuite } from "./support.ts"
 
 const { transact } = Tenant
@@ -25,14 +25,15 @@ workflowSuite("counts", (test) => {
     Effect.gen(function*() {
       yield* Effect.forEach([1, 2, 3, 4, 1], (n) => start(n))
       assert.deepStrictEqual(yield* counts, { running: 4 })
-      yield* startFlow((n) =>
+      const worker = yield* startFlow((n) =>
         inOrder(step([], "first"), awaitGate, step([], "last", n === 2 ? Effect.fail("no") : undefined))
       )
       yield* Effect.forEach([1, 2, 3, 4], (n) => untilStatus("suspended", n))
       assert.deepStrictEqual(yield* counts, { suspended: 4 })
       yield* Effect.all([finish(1), Effect.flip(finish(2)), Flow.interrupt(yield* idOf(3))])
       yield* untilStatus("interrupted", 3)
-      yield* workflows.stopAll("Flow", "first")
+      yield* Effect.all([worker.stop, startFlow(awaitSignal("renamed")), Flow.resume(yield* idOf(4))])
+      yield* untilStatus("stopped", 4)
       assert.deepStrictEqual(yield* counts, { succeeded: 1, failed: 1, interrupted: 1, stopped: 1 })
       yield* transact(Admin.jobs.pause(["effect-dgen/workflow", "Flow"]))
       yield* transact(workflows.retry("Flow", yield* idOf(2)))

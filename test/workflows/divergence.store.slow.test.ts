@@ -16,6 +16,7 @@ import {
   start,
   startFlow,
   storedSleep,
+  terminate,
   undoable,
   untilStatus
 } from "./observe.ts"
@@ -122,10 +123,10 @@ workflowSuite("a deploy that changes a branch", (test) => {
 
 workflowSuite("an interrupt after a deploy", (test) => {
   for (const unsafe of [false, true]) {
-    for (const givesUp of [false, true]) {
+    for (const terminates of [false, true]) {
       test.slow(
         `${unsafe ? "an unsafe" : "a safe"} one stops the execution at an added wait, until ${
-          givesUp ? "an unsafe one gives it up" : "a rollback compensates it"
+          terminates ? "it is terminated" : "a rollback compensates it"
         }`,
         Effect.gen(function*() {
           const log: Array<string> = []
@@ -133,9 +134,9 @@ workflowSuite("an interrupt after a deploy", (test) => {
           const deployed = yield* replayAtGate(version(NOTHING), Effect.void, version(awaitSignal("added")))
           yield* Effect.all([interrupt(unsafe), assertStopped("hotel")])
           assert.deepStrictEqual(log, ["car", "hotel"])
-          yield* givesUp ? interrupt(true) : Effect.andThen(deployed.stop, startFlow(version(NOTHING)))
+          yield* terminates ? terminate : Effect.andThen(deployed.stop, startFlow(version(NOTHING)))
           yield* untilStatus("interrupted")
-          assert.deepStrictEqual(log.slice(2), givesUp ? ["undo car"] : ["undo hotel", "undo car"])
+          assert.deepStrictEqual(log.slice(2), terminates ? [] : ["undo hotel", "undo car"])
         })
       )
     }

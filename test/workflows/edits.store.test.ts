@@ -18,6 +18,7 @@ import {
   start,
   startFlow,
   storedSleep,
+  terminate,
   undoable,
   untilStatus,
   untilWaiting
@@ -183,25 +184,24 @@ workflowSuite("edits", (test) => {
     })
   )
 
-  const GIVEN_UP: Record<string, readonly [version: (pay: Body) => Body, undone: Array<string>]> = {
-    "its function": [(pay) => pay, ["undo car"]],
-    "an uninterruptible region": [Effect.uninterruptible, []],
-    "a compensation": [(pay) => inOrder(onFailure(pay), Effect.fail("refused")), []]
+  const TERMINATED_IN: Record<string, (pay: Body) => Body> = {
+    "its function": (pay) => pay,
+    "an uninterruptible region": Effect.uninterruptible,
+    "a compensation": (pay) => inOrder(onFailure(pay), Effect.fail("refused"))
   }
-  for (const [name, [place, undone]] of Object.entries(GIVEN_UP)) {
+  for (const [name, place] of Object.entries(TERMINATED_IN)) {
     test.slow(
-      `an unsafe interrupt ends an execution that has stopped in ${name}, repeats nothing, and warns`,
+      `terminate ends an execution that has stopped in ${name}, repeats nothing, and warns`,
       Effect.gen(function*() {
         const [log, logs] = [[] as Array<string>, captureLogs()]
         const version = (pay: string) => inOrder(undoable(log, "car"), place(inOrder(step(log, pay), awaitGate)))
         yield* Effect.provide(replayAtGate(version("pay"), Effect.void, version("renamed")), logs.layer)
-        const { id } = yield* Effect.andThen(openGate(Flow, 1), untilStatus("stopped"))
-        yield* Tenant.transact(Admin.workflows.interrupt("Flow", id, { unsafe: true }))
+        yield* Effect.all([openGate(Flow, 1), untilStatus("stopped"), terminate])
         yield* Effect.all([
           untilStatus("interrupted"),
-          untilTrue(() => logs.count("compensations may be missing") === 1)
+          untilTrue(() => logs.count("an operator has terminated it") === 1)
         ])
-        assert.deepStrictEqual(log, ["car", "pay", ...undone])
+        assert.deepStrictEqual(log, ["car", "pay"])
       })
     )
   }

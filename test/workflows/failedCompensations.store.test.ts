@@ -4,7 +4,20 @@ import { Effect, Exit, Latch, Logger, Schema } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../support/until.ts"
-import { awaitGate, Child, detailOf, Flow, inOrder, request, start, startFlow, untilStatus } from "./observe.ts"
+import {
+  awaitGate,
+  Child,
+  detailOf,
+  Flow,
+  giveUp,
+  inOrder,
+  request,
+  start,
+  startFlow,
+  stopByDeploy,
+  terminate,
+  untilStatus
+} from "./observe.ts"
 import { type Body, startProcess, step, workflowSuite } from "./support.ts"
 
 type Work = Effect.Effect<unknown, string>
@@ -128,14 +141,14 @@ workflowSuite("compensations that fail", (test) => {
       const inner = Effect.scoped(Workflow.withCompensation(Effect.void, () => refusal))
       yield* startFlow(inOrder(paid(log, "stock"), step(log, "outer", Effect.andThen(inner, soldOut))))
       assert.include((yield* Effect.andThen(start(), untilProblem)).error, `of the activity "outer" has died`)
-      yield* Effect.andThen(interrupt(true), untilStatus("interrupted"))
-      assert.deepStrictEqual(log, ["stock", "outer", "undo stock"])
+      assert.strictEqual(yield* Effect.andThen(giveUp, Effect.flip(result)), "sold out")
+      assert.deepStrictEqual(log, ["stock", "outer", "outer", "undo stock"])
     })
   )
 
   for (const [failure, undo] of Object.entries({ crash: bug, death: refusal })) {
     test(
-      `an unsafe interrupt gives up only the compensation that has stopped the execution (a ${failure})`,
+      `give-up gives up only the compensation that has stopped the execution (a ${failure})`,
       Effect.gen(function*() {
         const log: Array<string> = []
         let isBroken = true
@@ -144,7 +157,7 @@ workflowSuite("compensations that fail", (test) => {
         yield* Effect.andThen(start(), untilProblem)
         // The operator refunds by hand, so a refund that would work now must not run.
         const before = count(log, "undo card")
-        yield* Effect.tap(interrupt(true), () => Effect.sync(() => isBroken = false))
+        yield* Effect.tap(giveUp, () => Effect.sync(() => isBroken = false))
         assert.strictEqual(yield* Effect.flip(result), "sold out")
         assert.deepStrictEqual([count(log, "undo card"), count(log, "undo stock")], [before, 1])
         yield* untilTrue(() => count(logs, `has given up the compensation of "card"`) === 1)
@@ -153,7 +166,7 @@ workflowSuite("compensations that fail", (test) => {
   }
 
   test(
-    "each unsafe interrupt gives up only what had failed before it",
+    "each give-up gives up only what had failed before it",
     Effect.gen(function*() {
       const log: Array<string> = []
       yield* startFlow(inOrder(paid(log, "a"), paid(log, "b", bug), paid(log, "c", bug), awaitGate))
@@ -161,7 +174,7 @@ workflowSuite("compensations that fail", (test) => {
       for (const name of ["c", "b"]) {
         assert.match((yield* untilProblem).error!, new RegExp(`: the compensation of "${name}" has crashed`))
         assert.notInclude(log, "undo a")
-        yield* interrupt(true)
+        yield* giveUp
       }
       yield* untilStatus("interrupted")
       assert.strictEqual(log.at(-1), "undo a")
@@ -169,7 +182,7 @@ workflowSuite("compensations that fail", (test) => {
   )
 
   test(
-    "an unsafe interrupt gives a compensation up while it is being tried again, and the problem stays meanwhile",
+    "a compensation can be given up while it is being tried again, and the problem stays meanwhile",
     Effect.gen(function*() {
       const log: Array<string> = []
       const hangs = Latch.makeUnsafe()
@@ -177,20 +190,22 @@ workflowSuite("compensations that fail", (test) => {
       yield* startFlow(inOrder(paid(log, "card", undo), awaitGate))
       yield* Effect.all([start(), untilStatus("suspended"), interrupt(true), hangs.await])
       assert.include((yield* Admin.tenants.problems()).items[0]?.error, `the compensation of "card"`)
-      yield* Effect.andThen(interrupt(true), untilStatus("interrupted"))
+      yield* Effect.andThen(giveUp, untilStatus("interrupted"))
       assert.strictEqual(count(log, "undo"), 2)
     })
   )
 
   test(
-    "an unsafe interrupt runs no further compensation if the code no longer fits the history",
+    "after a give-up, code that no longer fits stops the execution, and a rollback runs the other compensations",
     Effect.gen(function*() {
       const log: Array<string> = []
-      const old = yield* startFlow(inOrder(paid(log, "stock"), paid(log, "card", bug), soldOut))
-      yield* Effect.all([start(), untilProblem, old.stop, interrupt(true)])
-      yield* startFlow(inOrder(paid(log, "stock"), paid(log, "renamed"), soldOut))
-      yield* untilStatus("interrupted")
-      assert.deepStrictEqual([...new Set(log)], ["stock", "card", "undo card"])
+      const order = inOrder(paid(log, "stock"), paid(log, "card", bug), soldOut)
+      const old = yield* startFlow(order)
+      yield* Effect.all([start(), untilProblem, old.stop, giveUp])
+      const before = log.length
+      const bad = yield* startFlow(inOrder(paid(log, "stock"), paid(log, "renamed"), soldOut))
+      yield* Effect.all([untilStatus("stopped"), bad.stop, startFlow(order)])
+      assert.deepStrictEqual([yield* Effect.flip(result), log.slice(before)], ["sold out", ["undo stock"]])
     })
   )
 
@@ -207,7 +222,7 @@ workflowSuite("compensations that fail", (test) => {
         const order = (undo: Body) => inOrder(paid(log, "stock"), card(undo), soldOut)
         yield* startProcess(Child.toLayer(() => step(log, "undo card")))
         const bad = yield* startFlow(order(bug))
-        yield* Effect.all([start(), untilProblem, bad.stop, startFlow(order(refund(log))), interrupt(true)])
+        yield* Effect.all([start(), untilProblem, bad.stop, startFlow(order(refund(log))), giveUp])
         assert.strictEqual(yield* Effect.flip(result), "sold out")
         assert.deepStrictEqual(log, ["stock", "card", "undo stock"])
       })
@@ -215,27 +230,28 @@ workflowSuite("compensations that fail", (test) => {
   }
 
   test(
-    "a success ends as a success if its finalizer is given up after a deploy has removed it",
+    "a success ends as a success if it is terminated after a deploy has removed its failed finalizer",
     Effect.gen(function*() {
       const log: Array<string> = []
       const notify = Workflow.addFinalizer(() => Effect.ignore(step(log, "notify", refusal)))
       const bad = yield* startFlow(Effect.andThen(notify, paid(log, "card")))
-      yield* Effect.all([start(), untilProblem, bad.stop, startFlow(paid(log, "card")), interrupt(true)])
+      yield* Effect.all([start(), untilProblem, bad.stop, startFlow(paid(log, "card")), giveUp])
+      yield* Effect.andThen(untilStatus("stopped"), terminate)
       assert.deepStrictEqual(yield* Effect.exit(result), Exit.succeed("card"))
     })
   )
 
   test(
-    "if the names of the dead compensations do not fit one problem, an unsafe interrupt gives up only those that it has",
+    "if the names of the dead compensations do not fit one problem, give-up gives up only those that it has",
     Effect.gen(function*() {
       const names = ["a", "b", "c", "d", "e"].map((letter) => letter.repeat(1_000))
       yield* startFlow(inOrder(...names.map((name) => paid([], name, refusal)), soldOut))
       const first = (yield* Effect.andThen(start(), untilProblem)).error!
       assert.include(first, "2 more")
-      yield* interrupt(true)
+      assert.lengthOf((yield* giveUp).requests, 3)
       const second = (yield* untilProblem).error!
       assert.deepStrictEqual(names.filter((name) => first.includes(name) === second.includes(name)), [])
-      yield* Effect.andThen(interrupt(true), untilStatus("failed"))
+      yield* Effect.andThen(giveUp, untilStatus("failed"))
     })
   )
 
@@ -255,7 +271,7 @@ workflowSuite("compensations that fail", (test) => {
           yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => body))
           yield* Effect.all([start(), untilProblem, interrupt(false), untilProblem])
           isBroken = false
-          if (failure === "dies") yield* interrupt(true)
+          if (failure === "dies") yield* giveUp
           assert.strictEqual(yield* result, "card")
           assert.deepStrictEqual(log, ["card"])
         })
@@ -286,13 +302,11 @@ workflowSuite("compensations that fail", (test) => {
 
   const stops: Record<string, (log: Array<string>) => Effect.Effect<unknown, unknown, any>> = {
     "by a crash": (log) => Effect.all([startFlow(inOrder(paid(log, "card", bug), soldOut)), start()]),
-    "by an operator": (log) =>
-      Effect.all([
-        startFlow(inOrder(paid(log, "card", Effect.never), soldOut)),
-        start(),
-        untilTrue(() => log.includes("undo card")),
-        Admin.workflows.stopAll("Flow", "card")
-      ]),
+    "by changed code, while one is in progress": (log) =>
+      Effect.gen(function*() {
+        const old = yield* startFlow(inOrder(paid(log, "card", Effect.never), soldOut), { shutdownGrace: 0 })
+        yield* Effect.all([start(), untilTrue(() => log.includes("undo card")), old.stop, stopByDeploy])
+      }),
     "by changed code, after an interrupt": (log) =>
       Effect.gen(function*() {
         const old = yield* startFlow(inOrder(paid(log, "card"), awaitGate))

@@ -180,7 +180,10 @@ workflowSuite("activities that keep failing", (test) => {
   const ends: Record<string, (id: string) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
     interrupted: (id) => Tenant.transact(Admin.workflows.interrupt("Bill", id)),
     removed: (id) => Tenant.transact(Admin.workflows.remove("Bill", id, { force: true })),
-    stopped: () => Admin.workflows.stopAll("Bill", "quote")
+    terminated: (id) =>
+      Tenant.transact(
+        Effect.andThen(Admin.workflows.interrupt("Bill", id, { unsafe: true }), Admin.workflows.terminate("Bill", id))
+      )
   }
   for (const [title, end] of Object.entries(ends)) {
     test(

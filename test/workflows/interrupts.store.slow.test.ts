@@ -188,7 +188,7 @@ workflowSuite("interrupts", (test) => {
   }
 
   test(
-    "an unsafe interrupt reaches children that a later version no longer executes, or whose parent's payload it cannot decode",
+    "terminate reaches children that a later version no longer executes, or whose parent's payload it cannot decode",
     Effect.gen(function*() {
       const children = Child.toLayer(() => DurableDeferred.await(Gate))
       const old = yield* startProcess(Layer.merge(Flow.toLayer(({ n }) => Child.execute({ n })), children))
@@ -197,7 +197,10 @@ workflowSuite("interrupts", (test) => {
       yield* old.stop
       const Later = Workflow.make("Flow", { payload: { n: Schema.Literal(1) }, idempotencyKey: () => "" })
       yield* startProcess(Layer.merge(Later.toLayer(() => Effect.asVoid(DurableDeferred.await(Gate))), children))
-      yield* Effect.all([interrupt(ids[0]!), untilStatus(ids[0]!, "stopped"), ...ids.map((id) => interrupt(id, true))])
+      for (const id of ids) {
+        yield* Effect.all([interrupt(id), untilStatus(id, "stopped")])
+        yield* Tenant.transact(Admin.workflows.terminate("Flow", id))
+      }
       for (const n of [1, 2]) assert.isTrue(Exit.hasInterrupts(yield* Effect.exit(Child.execute({ n }))))
     })
   )

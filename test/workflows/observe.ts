@@ -127,6 +127,16 @@ export const replayAtGate = Effect.fnUntraced(function*<E = never, R = never>(
   return yield* startFlow(next)
 })
 
+export const giveUp = Tenant.transact(Admin.workflows.giveUp("Flow", "1"))
+
+export const terminate = Tenant.transact(Admin.workflows.terminate("Flow", "1"))
+
+/** Lets a version that fits no history stop the execution, and ends that process. No other process may run `Flow`. */
+export const stopByDeploy = Effect.gen(function*() {
+  const misfit = yield* startFlow(awaitSignal("unrelated"))
+  yield* Effect.all([Tenant.transact(Admin.workflows.resume("Flow", "1")), untilStatus("stopped"), misfit.stop])
+})
+
 /** Opens the gate, and returns the result of the execution. */
 export const finish = (n = 1) => Effect.andThen(openGate(Flow, n), Flow.execute({ n }))
 

@@ -6,19 +6,7 @@ import { transactWithSlowReads } from "../jobs/slowReads.ts"
 import { overtake } from "../support/commits.ts"
 import { untilTrue } from "../support/until.ts"
 import { interrupt, result, startControlled, test } from "./controlled.ts"
-import {
-  awaitGate,
-  detailOf,
-  finish,
-  Flow,
-  inOrder,
-  signal,
-  start,
-  startFlow,
-  undoable,
-  untilStatus,
-  untilWaiting
-} from "./observe.ts"
+import { awaitGate, detailOf, Flow, inOrder, signal, start, startFlow, untilStatus, untilWaiting } from "./observe.ts"
 import { type Body, countRows, Gate, openGate, step } from "./support.ts"
 
 const complete = (n: number, value: string) =>
@@ -30,6 +18,8 @@ const OPERATIONS = {
   "a rejection": (n) => complete(n, "rejected"),
   "an interrupt": (n) => Admin.workflows.interrupt("Flow", String(n)),
   "a resume": (n) => Admin.workflows.resume("Flow", String(n)),
+  "a give-up": (n) => Effect.map(Admin.workflows.giveUp("Flow", String(n)), ({ givenUp }) => givenUp),
+  "a termination": (n) => Effect.map(Admin.workflows.terminate("Flow", String(n)), ({ advice }) => advice),
   "a retry": (n) => Admin.workflows.retry("Flow", String(n)),
   "a removal": (n) => Admin.workflows.remove("Flow", String(n)),
   "a forced removal": (n) => Admin.workflows.remove("Flow", String(n), { force: true }),
@@ -44,7 +34,7 @@ const apply = (operation: Operation, n: number) =>
     () => "refused"
   )
 
-const runBothUntil = (status: "suspended" | "failed", body: Body) =>
+const runBothUntil = (status: "suspended" | "stopped" | "failed", body: Body) =>
   Effect.flatMap(
     startFlow(body),
     ({ stop }) => Effect.all([start(1), start(2), untilStatus(status, 1), untilStatus(status, 2), stop])
@@ -56,6 +46,8 @@ const STATES = {
   "has only a signal": Effect.all([signal("early", 1), signal("early", 2)]),
   "is queued": Effect.all([start(1), start(2)]),
   "is suspended": runBothUntil("suspended", awaitGate),
+  "has a dead finalizer": runBothUntil("stopped", Effect.as(Effect.addFinalizer(() => Effect.die("bug")), "")),
+  "uses the store outside an activity": runBothUntil("stopped", Effect.as(Tenant.transact(Effect.void), "") as never),
   "has failed": runBothUntil("failed", step([], "charge", Effect.fail("down")))
 }
 
@@ -69,6 +61,11 @@ const RACES: ReadonlyArray<readonly [keyof typeof STATES, slow: Operation, rival
   ["is suspended", "an approval", "an interrupt"],
   ["is suspended", "an interrupt", "a forced removal"],
   ["is suspended", "a forced removal", "an approval"],
+  ["has a dead finalizer", "a give-up", "a give-up"],
+  ["has a dead finalizer", "a give-up", "a forced removal"],
+  ["uses the store outside an activity", "a termination", "a resume"],
+  ["uses the store outside an activity", "a termination", "a retry"],
+  ["uses the store outside an activity", "a retry", "a termination"],
   ["has failed", "a retry", "a retry"],
   ["has failed", "a retry", "a removal"],
   ["has failed", "a removal", "a retry"],
@@ -98,24 +95,6 @@ test("of two signals that one transaction sends concurrently, only one is stored
   const answers = yield* Effect.andThen(start(), transactWithSlowReads(both))
   assert.sameMembers(answers, ["stored", "alreadyCompleted"])
   assert.strictEqual(yield* Effect.andThen(startFlow(awaitGate), result), values[answers.indexOf("stored")])
-})
-
-const stopAll = Admin.workflows.stopAll("Flow", "quote")
-
-test("stopAll leaves an execution that finishes meanwhile", function*() {
-  yield* Effect.all([startFlow(inOrder(step([], "quote"), awaitGate)), start(), untilWaiting("gate")])
-  assert.deepStrictEqual(yield* overtake(stopAll, finish(), "stopped"), [0, "open"])
-  assert.strictEqual((yield* detailOf()).status, "succeeded")
-})
-
-test("stopAll lets an execution that is interrupted meanwhile compensate", function*() {
-  const log: Array<string> = []
-  const body = inOrder(undoable(log, "quote"), awaitGate)
-  const old = yield* startFlow(body)
-  yield* Effect.all([start(), untilWaiting("gate"), old.stop])
-  assert.deepStrictEqual(yield* overtake(stopAll, interrupt, "stopped"), [0, true])
-  yield* Effect.all([startFlow(body), untilStatus("interrupted")])
-  assert.deepStrictEqual(log, ["quote", "undo quote"])
 })
 
 test("an eager start that another start overtakes does not run the execution again", function*() {

@@ -102,10 +102,10 @@ workflowSuite("operations outside activities", (test) => {
       yield* assertStopped(bodies.map((body) => inOrder(compensated, body)))
       assert.deepStrictEqual([log, yield* till.state], [[], 0])
       for (const n of [0, 1, 4]) {
-        yield* Tenant.transact(Admin.workflows.interrupt("Flow", yield* start(n), { unsafe: true }))
+        yield* Tenant.transact(Admin.workflows.terminate("Flow", yield* start(n)))
         yield* untilStatus("interrupted", n)
       }
-      assert.deepStrictEqual([log, yield* till.state], [["release", "release", "release"], 0])
+      assert.deepStrictEqual([log, yield* till.state], [[], 0])
     })
   )
 

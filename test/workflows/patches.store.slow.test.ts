@@ -18,6 +18,7 @@ import {
   signal,
   start,
   startFlow,
+  terminate,
   undoable,
   untilStatus,
   untilWaiting,
@@ -294,26 +295,26 @@ workflowSuite("patches and rollbacks", (test) => {
 
   for (const unsafe of [false, true]) {
     test(
-      `${unsafe ? "an unsafe interrupt does not wait" : "an interrupt waits"} for the code that knows a marker`,
+      `${unsafe ? "an unsafe" : "a safe"} interrupt waits for the code that knows a marker`,
       Effect.gen(function*() {
         const log: Array<string> = []
         const version = (sent: Body) => inOrder(undoable(log, "reserve"), sent, awaitGate)
         const next = version(either(undoable(log, "mail"), step(log, "fax")))
         const rolledBack = yield* replayAtGate(next, Effect.void, version(step(log, "fax")))
         yield* Tenant.transact(Admin.workflows.interrupt("Flow", yield* start(), { unsafe }))
-        if (!unsafe) yield* Effect.all([assertStopped, rolledBack.stop, startFlow(next)])
+        yield* Effect.all([assertStopped, rolledBack.stop, startFlow(next)])
         yield* atOnce(untilStatus("interrupted"))
-        assert.deepStrictEqual(log.slice(2), unsafe ? ["undo reserve"] : ["undo mail", "undo reserve"])
+        assert.deepStrictEqual(log.slice(2), ["undo mail", "undo reserve"])
       })
     )
   }
 
   test(
-    "an unsafe interrupt ends an execution whose old code returns before the patch",
+    "an unsafe interrupt stops an execution whose old code returns before the patch, and terminate ends it",
     Effect.gen(function*() {
       yield* replayAtGate(either(awaitGate, awaitGate), Effect.void, Effect.succeed("old"))
       yield* Tenant.transact(Admin.workflows.interrupt("Flow", yield* start(), { unsafe: true }))
-      yield* untilStatus("interrupted")
+      yield* Effect.all([untilStatus("stopped"), terminate, untilStatus("interrupted")])
     })
   )
 

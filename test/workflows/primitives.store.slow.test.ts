@@ -16,6 +16,7 @@ import {
   signal,
   start,
   startFlow,
+  terminate,
   undoable,
   untilStatus,
   untilWaiting,
@@ -138,14 +139,16 @@ workflowSuite("primitives in the function", (test) => {
   }
 
   test.slow(
-    "a replay that never gets its permit is reported as blocked, and an unsafe interrupt ends it",
+    "a replay that never gets its permit is reported as blocked, even after an unsafe interrupt, and terminate ends it",
     Effect.gen(function*() {
       const semaphore = yield* Semaphore.make(1)
       yield* replayAtGate(concurrently(semaphore.withPermits(1)(step([], "pay")), inOrder(awaitGate, awaitSignal("a"))))
       yield* Effect.andThen(semaphore.take(1), openGate(Flow, 1))
-      const { id } = yield* until(detailOf(), ({ problem }) => problem?.kind === "blocked")
+      const untilBlocked = until(detailOf(), ({ problem }) => problem?.kind === "blocked")
+      const { id } = yield* untilBlocked
       yield* Tenant.transact(Admin.workflows.interrupt("Flow", id, { unsafe: true }))
-      yield* untilStatus("interrupted")
+      assert.include((yield* untilBlocked).problem?.message, "`workflows terminate`")
+      yield* Effect.andThen(terminate, untilStatus("interrupted"))
     })
   )
 

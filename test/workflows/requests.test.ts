@@ -86,6 +86,15 @@ const interrupt = (unsafe = false) => Tenant.transact(Admin.workflows.interrupt(
 
 const resume = Tenant.transact(Admin.workflows.resume("Order", "1"))
 
+const forceResume = Tenant.transact(Admin.workflows.resume("Order", "1", { force: true }))
+
+/** Lets a version that fits no history stop the execution, and ends that process. */
+const stopByDeploy = Effect.gen(function*() {
+  const stop = yield* deploy(Effect.sleep("1 day"))
+  assert.strictEqual((yield* after("2 minutes")).status, "stopped")
+  yield* stop
+})
+
 type Test = Effect.Effect<void, unknown, Engine | Tenant.Tenant | Scope.Scope>
 
 const test = (title: string, body: (bank: ReturnType<typeof makeBank>, logs: Array<string>) => Test) =>
@@ -238,25 +247,13 @@ test(
 )
 
 test(
-  "giving up an execution whose code has changed logs the key of a request that stays in effect",
-  Effect.fnUntraced(function*(bank, logs) {
-    yield* Effect.flatten(run(Effect.andThen(bank.charge(), Effect.sleep("1 minute"))))
-    yield* Effect.andThen(deploy(Effect.sleep("1 day")), TestClock.adjust("2 minutes"))
-    yield* interrupt(true)
-    assert.strictEqual((yield* after("1 second")).status, "interrupted")
-    assert.include(logs.join(), `not undone: "charge" with the key ${[...bank.keys.send][0]}`)
-  })
-)
-
-test(
-  "a request that an unsafe interrupt has abandoned in a stopped execution is undone across replays",
+  "a request that a crash has abandoned is undone across replays, after an unsafe interrupt of the stopped execution",
   Effect.fnUntraced(function*(bank) {
     bank.send = Effect.never
-    const quote = Activity.make({ name: "quote", execute: Effect.void })
-    yield* run(Effect.andThen(quote, bank.charge()))
-    yield* Effect.andThen(Admin.workflows.stopAll("Order", "quote"), interrupt(true))
+    const order = bank.charge({ retry: Schedule.recurs(0) })
+    yield* Effect.all([Effect.flatten(run(order)), stopByDeploy, interrupt(true), deploy(order)])
     assert.strictEqual((yield* after("7 minutes")).status, "interrupted")
-    assert.deepStrictEqual([bank.count("send"), bank.count("compensate found receipt")], [1, 1])
+    assert.deepStrictEqual([bank.keys.send.size, bank.count("compensate found receipt")], [1, 1])
   })
 )
 
@@ -277,10 +274,11 @@ test(
     let isPaid = false
     bank.send = Effect.never
     const check = Activity.make({ name: "check", success: Schema.Boolean, execute: Effect.sync(() => isPaid) })
-    yield* run(Effect.flatMap(check, (paid) => paid ? Effect.void : Effect.asVoid(bank.charge())))
-    yield* Admin.workflows.stopAll("Order", "check")
+    const order = Effect.flatMap(check, (paid) => paid ? Effect.void : Effect.asVoid(bank.charge()))
+    yield* Effect.andThen(Effect.flatten(run(order)), stopByDeploy)
     isPaid = true
     yield* Tenant.transact(Admin.workflows.retry("Order", "1", { from: "check", force: true }))
+    yield* deploy(order)
     assert.strictEqual((yield* after("1 minute")).status, "succeeded")
     assert.match(logs.join(), new RegExp(`has discarded the request "charge".*${[...bank.keys.send][0]}`))
   })
@@ -366,7 +364,7 @@ const untilExpired = Effect.fnUntraced(function*(duration: Duration.Input) {
   assert.strictEqual((yield* after(duration)).status, "stopped")
   const { error, remedy } = (yield* Admin.tenants.problems()).items[0]!
   assert.match(error!, /is not tried again: .*more than 12 hours ago/)
-  assert.match(remedy, /^Ask the provider.*interrupt --unsafe.*Otherwise.*workflows resume/)
+  assert.match(remedy, /^Ask the provider.*workflows give-up.*Otherwise.*workflows resume --force/)
   return error!
 })
 
@@ -439,34 +437,61 @@ test(
     yield* refundAcross(bank, TestClock.adjust("2 days"))
     const problem = yield* untilExpired("1 second")
     for (const key of [...bank.keys.send, ...bank.keys.compensate]) assert.include(problem, key)
-    yield* Effect.andThen(interrupt(), untilExpired("1 hour"))
-    yield* Effect.andThen(interrupt(true), errorAfter("1 second"))
+    for (const unsafe of [false, true]) yield* Effect.andThen(interrupt(unsafe), untilExpired("1 hour"))
+    yield* Effect.andThen(Tenant.transact(Admin.workflows.giveUp("Order", "1")), errorAfter("1 second"))
     assert.strictEqual(bank.count("compensate"), 1)
   })
 )
 
 test(
-  "resume repeats an expired refund with its key, for another twelve hours",
+  "resume refuses to repeat an expired refund, shows its keys, and says to ask the provider",
+  Effect.fnUntraced(function*(bank) {
+    yield* Effect.andThen(refundAcross(bank, TestClock.adjust("2 days")), untilExpired("1 second"))
+    const before = yield* after(1)
+    assert.isTrue(before.problem?.isExpired)
+    const refusal = yield* Effect.flip(resume)
+    assert.deepInclude(refusal, { _tag: "OperationRefused", reason: "keyExpired" })
+    assert.match(refusal.message, /Ask the provider.*workflows resume --force/)
+    for (const key of [...bank.keys.send, ...bank.keys.compensate]) assert.include(refusal.message, key)
+    assert.deepStrictEqual([yield* after("1 hour"), bank.count("compensate")], [before, 1])
+  })
+)
+
+test(
+  "the workflow's resume leaves an execution with an expired refund stopped, and logs why",
+  Effect.fnUntraced(function*(bank, logs) {
+    yield* Effect.andThen(refundAcross(bank, TestClock.adjust("2 days")), untilExpired("1 second"))
+    const before = yield* after(1)
+    yield* Order.resume(before.id)
+    assert.deepStrictEqual([yield* after("1 hour"), bank.count("compensate")], [before, 1])
+    const warnings = logs.filter((line) => line.includes("is not resumed"))
+    assert.lengthOf(warnings, 1)
+    assert.match(warnings[0]!, /more than 12 hours ago.*Ask the provider.*workflows resume --force/)
+  })
+)
+
+test(
+  "a forced resume repeats an expired refund with its key, for another twelve hours",
   Effect.fnUntraced(function*(bank) {
     const { order, stop } = yield* refundAcross(bank, TestClock.adjust("2 days"))
     bank.compensate = Effect.never
     // The second `resume` arrives during the repetition, and must not allow a further one.
-    yield* Effect.all([untilExpired("1 second"), resume, TestClock.adjust("1 second"), resume, stop])
+    yield* Effect.all([untilExpired("1 second"), forceResume, TestClock.adjust("1 second"), forceResume, stop])
     bank.compensate = Effect.void
     yield* Effect.all([TestClock.adjust("2 days"), deploy(order), untilExpired("1 second")])
     assert.strictEqual(bank.count("compensate"), 2)
-    yield* Effect.andThen(resume, errorAfter("1 second"))
+    yield* Effect.andThen(forceResume, errorAfter("1 second"))
     assert.deepStrictEqual([bank.count("compensate"), bank.keys.compensate.size], [3, 1])
   })
 )
 
 test(
-  "a resume that precedes the problem does not allow a late repetition",
+  "a forced resume that precedes the problem does not allow a late repetition",
   Effect.fnUntraced(function*(bank) {
     yield* refundAcross(
       bank,
       TestClock.adjust("2 days"),
-      Effect.provideContext(resume, yield* Effect.context<Tenant.Tenant>())
+      Effect.provideContext(forceResume, yield* Effect.context<Tenant.Tenant>())
     )
     yield* untilExpired("1 second")
     assert.strictEqual(bank.count("compensate"), 1)

@@ -15,6 +15,7 @@ import {
   signal,
   start,
   startFlow,
+  terminate,
   undoable,
   untilStatus
 } from "./observe.ts"
@@ -106,12 +107,18 @@ workflowSuite("resume", (test) => {
   const untilEnded = Effect.map(until(detailOf(), ({ status }) => status !== "running"), ({ status }) => status)
 
   test.slow(
-    "an unsafe interrupt gives a stopped execution up although the next run is lost",
+    "a stopped execution that is terminated ends although the next run is lost",
     Effect.gen(function*() {
       const changed = trip([], awaitSignal("added"))
       const old = yield* replayAtGate(trip([]), Effect.void, changed)
       yield* Effect.all([interruptUnsafely, untilStatus("stopped"), old.stop])
-      yield* Effect.all([interruptUnsafely, loseRun, startFlow(changed, SHORT_LEASE)])
+      yield* terminate
+      // A terminated execution does not start its function, so this process crashes once it has claimed the job.
+      const crashing = yield* startFlow(changed, SHORT_LEASE)
+      crashing.delayRequest("result", Effect.never)
+      yield* until(detailOf(), ({ isLeased }) => isLeased)
+      crashing.store.isDown = true
+      yield* startFlow(changed, SHORT_LEASE)
       assert.strictEqual(yield* untilEnded, "interrupted")
     })
   )
@@ -125,6 +132,20 @@ workflowSuite("resume", (test) => {
       const deployed = yield* startFlow(trip(log, step(log, "added")))
       yield* Effect.all([untilStatus("stopped"), deployed.stop, startFlow(trip(log)), untilStatus("interrupted")])
       assert.includeMembers(log, ["undo hotel", "undo car"])
+    })
+  )
+
+  test(
+    "an unsafe interrupt, a bad deploy and a resume give nothing up",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const old = yield* replayAtGate(trip(log))
+      yield* Effect.all([old.stop, interruptUnsafely])
+      const deployed = yield* startFlow(trip(log, step(log, "added")))
+      yield* Effect.all([untilStatus("stopped"), resume])
+      assert.strictEqual(yield* untilEnded, "stopped")
+      yield* Effect.all([deployed.stop, startFlow(trip(log)), untilStatus("interrupted")])
+      assert.deepStrictEqual(log, ["car", "hotel", "undo hotel", "undo car"])
     })
   )
 

@@ -81,7 +81,6 @@ workflowSuite("retry", (test) => {
         kept: ["reserve"],
         startedLater: [],
         needsForce: [],
-        discardedSignals: [],
         isSeenByParent: false
       })
       assert.deepStrictEqual(yield* result(), DOWN)

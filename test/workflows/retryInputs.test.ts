@@ -52,10 +52,10 @@ for (const from of ["quote", undefined]) {
   })
 }
 
-test("a retry that discards signals keeps the result of an element of a queue", function*() {
+test("a retry from an earlier step keeps the result of an element of a queue", function*() {
   const log: Array<string> = []
   yield* Effect.all([startMailing(note(log, "sent"), failOnce()), Effect.flip(result)])
-  assert.deepStrictEqual((yield* retry({ from: "quote", discardSignals: true })).discardedSignals, [])
+  yield* retry({ from: "quote" })
   assert.deepStrictEqual([yield* result, log], ["sent", ["sent"]])
 })
 

@@ -7,7 +7,7 @@ import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { firstAttemptOf } from "../../src/internal/workflows/storage/firstAttempts.ts"
 import * as Layout from "../../src/internal/workflows/storage/layout.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { failOnce, result, retry } from "./controlled.ts"
+import { failOnce, interrupt, result, retry } from "./controlled.ts"
 import {
   awaitGate,
   Child,
@@ -15,10 +15,12 @@ import {
   detailOf,
   finish,
   Flow,
+  giveUp,
   inOrder,
   note,
   start,
   startFlow,
+  stopByDeploy,
   undoable,
   untilStatus,
   untilWaiting
@@ -38,17 +40,15 @@ const keyedCharge = (log: Array<string>, keys: Set<string>): Body =>
     () => Effect.asVoid(note(log, "refund"))
   )
 
-const interrupt = (unsafe = false) => Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe }))
-
 /** Asserts that no option lets `retry` or `retryAll` change the execution. Returns the message of the refusal. */
 const assertRefused = Effect.fnUntraced(
-  function*(reason: Admin.OperationRefused["reason"], from: string, stopped = false) {
+  function*(reason: Admin.OperationRefused["reason"], from: string) {
     const before = yield* detailOf()
     const { message } = yield* Effect.flip(retry({ from }))
     for (const options of [{ from }, { from, force: true }, { from, force: true, dryRun: true }]) {
       assert.deepInclude(yield* Effect.flip(retry(options)), { _tag: "OperationRefused", reason })
-      if (before.status === "stopped" && !stopped) continue
-      const { refusals, retried } = yield* Admin.workflows.retryAll("Flow", { ...options, stopped })
+      if (before.status === "stopped") continue
+      const { refusals, retried } = yield* Admin.workflows.retryAll("Flow", options)
       assert.deepStrictEqual([retried, refusals.map(({ message }) => message)], [0, [message]])
     }
     assert.deepStrictEqual(yield* detailOf(), before)
@@ -97,7 +97,7 @@ workflowSuite("retries after a compensation", (test) => {
     "an execution whose compensation was given up is refused",
     Effect.gen(function*() {
       yield* startFlow(inOrder(Flow.withCompensation(step([], "charge"), () => Effect.die("bug")), soldOut))
-      yield* Effect.all([start(), untilStatus("stopped"), interrupt(true), untilStatus("failed")])
+      yield* Effect.all([start(), untilStatus("stopped"), giveUp, untilStatus("failed")])
       yield* assertRefused("compensated", "charge")
     })
   )
@@ -106,8 +106,8 @@ workflowSuite("retries after a compensation", (test) => {
     "an execution whose scoped finalizer was given up is refused",
     Effect.gen(function*() {
       yield* startFlow(inOrder(Effect.as(Effect.addFinalizer(() => Effect.die("bug")), ""), soldOut))
-      yield* Effect.all([start(), untilStatus("stopped"), interrupt(true), untilStatus("failed")])
-      assert.include(yield* assertRefused("status", "ship"), "this execution is over")
+      yield* Effect.all([start(), untilStatus("stopped"), giveUp, untilStatus("failed")])
+      assert.include(yield* assertRefused("compensated", "ship"), "this execution is over")
     })
   )
 
@@ -122,10 +122,10 @@ workflowSuite("retries after a compensation", (test) => {
         )),
         { times: 1 }
       )
-      yield* startFlow(inOrder(order, awaitGate))
-      yield* Effect.all([start(), untilWaiting("gate"), Admin.workflows.stopAll("Flow", "order")])
-      assert.match(yield* assertRefused("compensated", "order", true), /workflows resume.*workflows interrupt/)
-      yield* Effect.andThen(Admin.workflows.retryAll("Flow", { stopped: true }), finish())
+      const old = yield* startFlow(inOrder(order, awaitGate))
+      yield* Effect.all([start(), untilWaiting("gate"), old.stop, stopByDeploy])
+      assert.include(yield* assertRefused("compensated", "order"), "workflows interrupt")
+      yield* Effect.andThen(startFlow(inOrder(order, awaitGate)), finish())
       assert.deepStrictEqual(log, ["charge", "refund", "charge"])
     })
   )
@@ -192,19 +192,20 @@ const ageRequest = Effect.flatMap(
     })))
 )
 
-const cancel = Effect.andThen(interrupt(), untilStatus("interrupted"))
+const cancel = Effect.andThen(interrupt, untilStatus("interrupted"))
 
 workflowSuite("retries of compensable requests", (test) => {
   test(
     "a request that has succeeded is not discarded, but a retry from a later step keeps its compensation",
     Effect.gen(function*() {
       const { charge, charged, sent } = makeBank("lost")
-      yield* runUntilStopped(inOrder(quote, charge, step([], "ship", failOnce()), awaitGate))
+      const order = inOrder(quote, charge, step([], "ship", failOnce()), awaitGate)
+      const [worker] = yield* runUntilStopped(order)
       for (const from of ["quote", "charge"]) {
         assert.match(yield* assertRefused("request", from), /have succeeded: "charge".*workflows interrupt/)
       }
-      yield* Effect.all([retry(), untilWaiting("gate"), Admin.workflows.stopAll("Flow", "quote")])
-      yield* Effect.andThen(assertRefused("request", "quote", true), cancel)
+      yield* Effect.all([retry(), untilWaiting("gate"), worker.stop, stopByDeploy, assertRefused("request", "quote")])
+      yield* Effect.andThen(startFlow(order), cancel)
       assert.deepStrictEqual([sent.length, charged.size], [2, 0])
     })
   )
@@ -264,10 +265,10 @@ workflowSuite("retries of compensable requests", (test) => {
     "a request that was in progress at a stop is discarded only with force, and is still undone afterwards",
     Effect.gen(function*() {
       const { charge, charged, sent } = makeBank("hanging", "declined", "declined")
-      yield* Effect.all([startFlow(inOrder(quote, charge)), start(), untilTrue(() => sent.length === 1)])
-      yield* Admin.workflows.stopAll("Flow", "quote")
-      assert.include(yield* Admin.workflows.retryAll("Flow", { stopped: true, from: "quote" }), { refused: 1 })
-      yield* retry({ from: "quote", force: true })
+      const old = yield* startFlow(inOrder(quote, charge), { shutdownGrace: 0 })
+      yield* Effect.all([start(), untilTrue(() => sent.length === 1), old.stop, stopByDeploy])
+      assert.propertyVal(yield* Effect.flip(retry({ from: "quote" })), "reason", "request")
+      yield* Effect.andThen(retry({ from: "quote", force: true }), startFlow(inOrder(quote, charge)))
       assert.include(yield* Effect.flip(result), "has no answer")
       assert.strictEqual(charged.size, 0)
     })
@@ -291,8 +292,8 @@ workflowSuite("retries of compensable requests", (test) => {
       yield* Effect.all([
         start(),
         untilTrue(() => sent.length === 1),
-        Admin.workflows.stopAll("Flow", "quote"),
-        old.stop
+        old.stop,
+        stopByDeploy
       ])
       yield* Effect.all([ageRequest, retry(), startFlow(inOrder(quote, charge))])
       assert.include(yield* Effect.flip(result), "more than 12 hours ago")

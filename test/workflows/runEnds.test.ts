@@ -33,6 +33,7 @@ import {
   start,
   startFlow,
   storedSleep,
+  terminate,
   undoable,
   untilStatus,
   untilWaiting
@@ -164,16 +165,6 @@ test("a replay passes an activityTx between two sleeps", function*() {
   assert.deepStrictEqual([yield* finish(), yield* Tenant.transact(readCounter("paid"))], ["open", 1])
 })
 
-test("an execution that was given up runs all its compensations, although one of them is suspended", function*() {
-  const log: Array<string> = []
-  const old = yield* startFlow(charging(log, awaitSignal("old name")))
-  yield* Effect.all([start(), untilWaiting("old name"), old.stop])
-  yield* Effect.all([startFlow(charging(log, awaitSignal("new name")), UNCACHED), resume, untilStatus("stopped")])
-  yield* Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true }))
-  yield* Effect.all([untilWaiting("gate"), openGate(Flow, 1), untilStatus("interrupted")])
-  assert.deepStrictEqual(log, ["charge", "undo charge"])
-})
-
 test("a run that is dropped during a finalizer leaves the remaining compensations to the next run", function*() {
   const log: Array<string> = []
   const release = Flow.withCompensation(Effect.succeed(""), () => Effect.asVoid(note(log, "release")))
@@ -188,11 +179,11 @@ test("after a resume, a function can await the signal that its failure under Sus
   assert.strictEqual(yield* finish(), "open,quote")
 })
 
-test("a safe interrupt does not weaken an earlier unsafe one, which ends an execution that is stopped", function*() {
-  const stopping = yield* replayAtGate(awaitGate, Effect.void, awaitSignal("renamed"))
-  yield* Effect.all([resume, untilStatus("stopped"), stopping.stop])
+test("a safe interrupt does not weaken an earlier unsafe one, which allows terminate", function*() {
+  const old = yield* startFlow(awaitGate)
+  yield* Effect.all([start(), untilWaiting("gate"), old.stop])
   yield* Effect.all([Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true })), interrupt])
-  yield* Effect.all([startFlow(awaitSignal("renamed")), untilStatus("interrupted")])
+  yield* Effect.all([terminate, startFlow(awaitSignal("renamed")), untilStatus("interrupted")])
 })
 
 const payAfter = (work: Effect.Effect<void>) =>

@@ -150,14 +150,16 @@ workflowSuite("code that does not fit", (test) => {
   )
 
   test.slow(
-    "an unsafe interrupt ends a stopped execution, and compensates the steps before the one that does not fit",
+    "an unsafe interrupt compensates nothing while a result does not decode, and everything after a rollback",
     Effect.gen(function*() {
       const log: Array<string> = []
       const version = (schema: Receipts) => order(log, RECORDED["an activity's result"]!(schema))
-      yield* replayAtGate(version(Receipt), Effect.void, version(NewReceipt))
+      const bad = yield* replayAtGate(version(Receipt), Effect.void, version(NewReceipt))
       yield* Effect.andThen(openGate(Flow, 1), assertStopped("charge"))
       yield* Tenant.transact(Admin.workflows.interrupt("Flow", yield* start(), { unsafe: true }))
-      yield* untilStatus("interrupted")
+      yield* assertStopped("charge")
+      assert.deepStrictEqual(log, ["reserve"])
+      yield* Effect.all([bad.stop, startFlow(version(Receipt)), untilStatus("interrupted")])
       assert.deepStrictEqual(log, ["reserve", "undo reserve"])
     })
   )
@@ -310,8 +312,8 @@ workflowSuite("a canary", (test) => {
     "an execution in which a canary has recorded a new step continues after a retry from that step",
     Effect.gen(function*() {
       yield* replayAtGate(inOrder(step([], "added"), awaitGate), Effect.void, awaitGate)
-      yield* Effect.all([openGate(Flow, 1), untilStatus("stopped"), Admin.workflows.stopAll("Flow", "added")])
-      yield* Admin.workflows.retryAll("Flow", { stopped: true, from: "added" })
+      yield* Effect.all([openGate(Flow, 1), untilStatus("stopped")])
+      yield* Tenant.transact(Admin.workflows.retry("Flow", "1", { from: "added" }))
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "open")
     })
   )

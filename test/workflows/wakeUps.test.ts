@@ -21,6 +21,7 @@ import {
   start,
   startFlow,
   storedSleep,
+  undoable,
   untilStatus,
   untilWaiting,
   withAndWithoutCache
@@ -39,11 +40,8 @@ const testRemotely: typeof test = (title, body) => {
   }
 }
 
-const stopAll = Admin.workflows.stopAll("Flow", "quote")
-
 const CANCELLATIONS: Record<string, Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
   "an unsafe interrupt": Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true })),
-  stopAll,
   "a forced removal": forceRemoval("Flow")
 }
 
@@ -97,10 +95,13 @@ test("a clock that is set from outside wakes a cached run that already awaits it
   assert.strictEqual(yield* result, "rang")
 })
 
-test("a shared latch does not wake the cached run of an execution that an operator has stopped", function*() {
+test("a shared latch does not continue the cached run of an execution that is terminated", function*() {
   const [log, latch] = [[] as Array<string>, Latch.makeUnsafe()]
-  yield* startFlow(inOrder(step(log, "quote"), Effect.race(awaitGate, Effect.as(latch.await, "")), step(log, "ship")))
-  yield* Effect.all([start(), untilWaiting("gate"), stopAll, latch.open, Effect.sleep("1 second")])
+  const race = Effect.race(awaitGate, Effect.as(latch.await, ""))
+  yield* startFlow(inOrder(undoable(log, "quote"), race, step(log, "ship")))
+  const { interrupt, terminate } = Admin.workflows
+  const end = Tenant.transact(Effect.andThen(interrupt("Flow", "1", { unsafe: true }), terminate("Flow", "1")))
+  yield* Effect.all([start(), untilWaiting("gate"), end, latch.open, untilStatus("interrupted")])
   assert.deepStrictEqual(log, ["quote"])
 })
 

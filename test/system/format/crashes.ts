@@ -102,16 +102,33 @@ const acceptQuote = (n: number) =>
     (token) => transact(DgenWorkflow.completeTx(acceptance, { token, exit: Exit.void }))
   )
 
-/** An operator stops the first execution, and a version with a renamed step stops the second. */
-const stoppedExecutions = Effect.andThen(
+export const Sale = Workflow.make("Sale", { ...workflow, error: Schema.String })
+
+const charge = DgenWorkflow.compensable({
+  name: "charge",
+  send: () => Effect.void,
+  find: () => Effect.succeedNone,
+  compensate: () => Effect.fail(new Jobs.PermanentFailure({ cause: "closed" }))
+})
+
+export const saleWorker = Sale.toLayer(() => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))).pipe(
+  Layer.provideMerge(DgenWorkflow.layer())
+)
+
+/**
+ * A version with a renamed step stops both quotes, and a failed refund stops both sales. An operator terminates the first
+ * quote, and gives up the refund of the first sale.
+ */
+const stoppedExecutions = Effect.all([
   inProcess(
     Layer.build(quoteWorker("price", "old")),
     transact(DgenWorkflow.startTx(Quote, { n: 1 })),
-    Admin.workflows.stopAll("Quote", "price"),
     transact(DgenWorkflow.startTx(Quote, { n: 2 }))
   ),
-  inProcess(Layer.build(quoteWorker("renamed", "old")), acceptQuote(1), acceptQuote(2), Effect.sleep("1 minute"))
-)
+  inProcess(Layer.build(quoteWorker("renamed", "old")), acceptQuote(1), acceptQuote(2), Effect.sleep("1 minute")),
+  inProcess(Layer.build(saleWorker), ...[1, 2].map((n) => transact(DgenWorkflow.startTx(Sale, { n })))),
+  inProcess(transact(Admin.workflows.terminate("Quote", "1")), transact(Admin.workflows.giveUp("Sale", "1")))
+])
 
 // --- servers ---
 

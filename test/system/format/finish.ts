@@ -1,6 +1,6 @@
 /** Finishes the work in flight of a fixture, on any backend. */
 import { assert } from "@effect/vitest"
-import { Cause, Clock, Effect, HashMap, Layer, Logger, Stream } from "effect"
+import { Cause, Clock, Effect, Exit, HashMap, Layer, Logger, Stream } from "effect"
 import { Admin, type Backend, type BackendError, Tenant } from "effect-dgen"
 import type { Finding } from "../../../src/internal/tools/admin/check/finding.ts"
 import { tracked } from "../../support/idle.ts"
@@ -61,9 +61,16 @@ const finishCrashed = Effect.gen(function*() {
   }).pipe(Effect.provide(Crashes.reviewWorker))
   yield* Effect.gen(function*() {
     assert.strictEqual(yield* Crashes.Quote.execute({ n: 2 }), "old")
-    yield* Admin.workflows.retryAll("Quote", { stopped: true, from: "price" })
-    assert.strictEqual(yield* Crashes.Quote.execute({ n: 1 }), "new")
+    assert.isTrue(Exit.hasInterrupts(yield* Effect.exit(Crashes.Quote.execute({ n: 1 }))))
   }).pipe(Effect.provide(Crashes.quoteWorker("price", "new")))
+  yield* Effect.gen(function*() {
+    yield* Scenario.transact(Admin.workflows.giveUp("Sale", "2"))
+    for (const n of [1, 2]) {
+      assert.strictEqual(yield* Effect.flip(Crashes.Sale.execute({ n })), "sold out")
+      const { unsettled } = yield* Scenario.transact(Admin.workflows.get("Sale", String(n)))
+      assert.deepStrictEqual(unsettled?.requests.map(({ name }) => name), ["charge"])
+    }
+  }).pipe(Effect.provide(Crashes.saleWorker))
   yield* eventually(Effect.sync(() => parts.toSorted((a, b) => a - b)), Crashes.DEPENDENTS)
   yield* eventually(
     Effect.map(

@@ -4,7 +4,7 @@ import { Admin, DgenServer, Tenant } from "effect-dgen"
 import type { DeclaredOperation } from "../../../src/internal/tools/admin/allOperations.ts"
 import { orderDetail, seedIncident } from "../dashboard/incident.ts"
 import { Cart, cartHostLayer, Letters, paymentGateway, seedJobs, until } from "../dashboard/support.ts"
-import { seedInvoices, untilStatus } from "../dashboard/workflowFixture.ts"
+import { seedInvoices, seedSales, untilStatus } from "../dashboard/workflowFixture.ts"
 
 export type MutationName = Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
 
@@ -29,7 +29,7 @@ export const seed = Effect.gen(function*() {
   paymentGateway.isUp = false
   const cron = Letters.layerCron("yearly", { cron: "0 3 1 1 *", data: { text: SECRET } })
   yield* Effect.all([seedJobs(SECRET), Layer.build(Layer.mergeAll(cartHostLayer, printerHost, cron))])
-  yield* Effect.all([seedIncident, seedInvoices({ isUp: false })])
+  yield* Effect.all([seedIncident, seedInvoices({ isUp: false }), seedSales])
   yield* transact(Cart.castTx("Pay", { note: SECRET }, { tuid: ["ada"] }))
   yield* transact(Cart.castLaterTx("Add", { note: SECRET }, { tuid: ["ada"], id: "reminder", delay: "1 day" }))
   yield* transact(Printer.castTx("Print", undefined, { tuid: ["hall"] }))
@@ -63,9 +63,11 @@ const deadAction = withFirstId(
   transact(Admin.durableActions.list("Printer", { state: "dead" }))
 )
 const execution = Effect.tap(
-  withFirstId({ workflow: "Invoice" }, transact(Admin.workflows.list())),
+  withFirstId({ workflow: "Invoice" }, transact(Admin.workflows.list({ workflow: "Invoice" }))),
   ({ id }) => untilStatus("Invoice", id, "failed")
 )
+const sale = (status: "stopped" | "running") =>
+  withFirstId({ workflow: "Sale" }, transact(Admin.workflows.list({ workflow: "Sale", status })))
 const failingEvent = Effect.map(
   until(transact(Admin.projections.get("Order", "revenue")), ({ lastError }) => lastError?.event !== undefined),
   ({ lastError }) => ({ ...projection, cursor: lastError!.event!.cursor })
@@ -102,10 +104,11 @@ export const CASES: Record<MutationName, Fields | Effect.Effect<Fields, unknown,
   "schedules.remove": schedule,
   "workflows.setLimits": { workflow: "Invoice", ...limits, rateLimit: "null" },
   "workflows.interrupt": execution,
-  "workflows.resume": execution,
+  "workflows.resume": Effect.map(execution, (fields) => ({ ...fields, force: "true" })),
   "workflows.retry": execution,
   "workflows.remove": execution,
-  "workflows.stopAll": { workflow: "Invoice", activity: "send" },
+  "workflows.terminate": sale("running"),
+  "workflows.giveUp": sale("stopped"),
   "workflows.retryAll": { workflow: "Invoice", from: "send" },
   "servers.cast": { ...cart, tag: "Add", payload: `{"note":"${SECRET}"}`, idempotencyKey: SECRET },
   "servers.cancelTimer": { ...cart, id: "reminder" },

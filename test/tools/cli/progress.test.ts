@@ -42,7 +42,6 @@ it.live.each([
   "vacuum",
   "indexes drop",
   "audit erase",
-  "workflows stop-all",
   "workflows retry-all",
   "servers list",
   "jobs list"

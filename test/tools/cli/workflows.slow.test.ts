@@ -3,8 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Option, Redacted, Schema } from "effect"
 import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
-import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
-import * as fs from "node:fs"
+import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import * as path from "node:path"
 import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
@@ -229,35 +228,7 @@ it.live("the CLI shows what a retry repeats before it asks, and retries one exec
   }).pipe(application(filename, () => Effect.andThen(book, charge)))
 })
 
-it.live("the documented recipe for wrong results charges the right amount, after a new approval", () => {
-  const filename = path.join(temporaryFolder(), "app.db")
-  const page = fs.readFileSync(new URL("../../../docs/operations/troubleshooting.md", import.meta.url), "utf8")
-  const section = page.split(/^#+ /m).find((text) => text.startsWith("A step has recorded wrong results"))!
-  const commands = section.replaceAll(/\\\n +/g, "").replaceAll("Order", "Flow").replaceAll("'", "")
-    .replace("2030-01-31T10:00:00Z", new Date().toISOString())
-    .replace("2030-01-31T11:00:00Z", new Date(Date.now() + 3_600_000).toISOString())
-  const [pause, ...repair] = commands.match(/(?<=^npx effect-dgen ).*/gm)!.map((line) => line.split(" "))
-  const [prices, log] = [[10_000, 10_000, 100, 100], [] as Array<string>]
-  const quote = Activity.make({ name: "quote", success: Schema.Int, execute: Effect.sync(() => prices.shift()!) })
-  const order = Effect.gen(function*() {
-    const price = yield* Flow.withCompensation(quote, () => Effect.ignore(step(log, "undo")))
-    return yield* step(log, `charge ${price} ${yield* DurableDeferred.await(Gate)}`)
-  })
-  return Effect.gen(function*() {
-    const [id] = yield* Effect.forEach([1, 2], (n) => Flow.execute({ n }, { discard: true }))
-    for (const n of [1, 2]) yield* untilResult(Flow, n, "Suspended")
-    yield* Effect.andThen(cliFor(filename)(...pause!), openGate(Flow, 1, "old"))
-    const misspelt = yield* cliFor(filename)("workflows", "stop-all", "Flow", "qoute", "--yes")
-    assert.include(misspelt, "check the activity's name")
-    const [stopped, , plan] = yield* Effect.forEach(repair, (args) => cliFor(filename)(...args))
-    assert.strictEqual(stopped, "Stopped 2 executions.\n")
-    assert.include(plan, `a second time: activity "quote". Would discard 1 signal. Signals: "gate" of "${id}".`)
-    for (const n of [1, 2]) yield* Effect.andThen(openGate(Flow, n, "new"), Flow.execute({ n }))
-    assert.deepStrictEqual(log, ["charge 100 new", "charge 100 new"])
-  }).pipe(application(filename, () => order))
-})
-
-it.live("the CLI names the refund that an unsafe interrupt gives up, and then refuses a retry", () => {
+it.live("the CLI names the refund that it gives up, and then refuses a retry", () => {
   const filename = path.join(temporaryFolder(), "app.db")
   const cli = (command: string, ...flags: Array<string>) =>
     cliFor(filename)("workflows", command, "Flow", "1", ...flags)
@@ -268,14 +239,42 @@ it.live("the CLI names the refund that an unsafe interrupt gives up, and then re
   return Effect.gen(function*() {
     yield* Flow.execute({ n: 1 }, { discard: true })
     yield* until(cli("get"), (text) => /status +stopped/.test(text))
-    const question = yield* refusalOf("interrupt", "--unsafe")
+    const question = yield* refusalOf("give-up")
     assert.match(
       question,
-      /never tried again.*ask the provider.*give up the compensation or finalizer that calls "refund"\?/
+      /never tried again.*settle it by hand.*give up the compensation or finalizer that calls "refund"\?/
     )
     assert.notInclude(question, "run its compensations")
-    assert.notInclude(yield* refusalOf("interrupt"), "give up")
-    yield* Effect.andThen(cli("interrupt", "--unsafe", "--yes"), Effect.flip(Flow.execute({ n: 1 })))
+    assert.notInclude(yield* refusalOf("interrupt", "--unsafe"), "give up")
+    assert.include(yield* refusalOf("terminate"), "Use `workflows give-up`")
+    assert.include(yield* cli("give-up", "--yes"), `gave up the compensation or finalizer that calls "refund".`)
+    yield* Effect.flip(Flow.execute({ n: 1 }))
+    assert.match(yield* cli("get"), /given up +the compensation or finalizer that calls "refund"/)
     assert.include(yield* refusalOf("retry", "--from", "charge", "--force", "--yes"), "this execution is over")
   }).pipe(application(filename, () => order))
+})
+
+it.live("the CLI asks before it terminates or forces a resume, and prints the keys of what was not undone", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = (command: string, ...flags: Array<string>) =>
+    cliFor(filename)("workflows", command, "Flow", "1", ...flags)
+  const keys: Array<string> = []
+  const charge = DgenWorkflow.compensable({
+    name: "charge",
+    send: (key) => Effect.sync(() => void keys.push(key)),
+    find: () => Effect.succeedNone,
+    compensate: (_, key) => Effect.andThen(Effect.sync(() => keys.push(key)), Effect.never)
+  })
+  return Effect.gen(function*() {
+    yield* Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), untilTrue(() => keys.length === 2))
+    assert.include((yield* Effect.flip(cli("resume", "--force"))).message, "ask the provider first")
+    assert.include((yield* Effect.flip(cli("terminate"))).message, "`workflows interrupt --unsafe`")
+    yield* cli("interrupt", "--unsafe", "--yes")
+    assert.match((yield* Effect.flip(cli("terminate"))).message, /even after a rollback.*Terminate workflow "Flow"/)
+    const request = `"charge" with the key ${keys[0]}, whose compensation has the key ${keys[1]}`
+    assert.include(yield* cli("terminate", "--yes"), `terminated. Not undone: ${request}.`)
+    const shown = yield* until(cli("get"), (text) => /status +interrupted, terminated by an operator/.test(text))
+    assert.include(shown, request)
+    assert.match(shown, /by hand .*Other steps may need undoing by hand too/)
+  }).pipe(application(filename, () => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))))
 })

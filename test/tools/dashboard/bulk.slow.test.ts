@@ -77,10 +77,6 @@ for (const mutation of BULK.filter(({ name }) => name !== "servers.kill")) {
     `${mutation.name} reports its progress`,
     Effect.gen(function*() {
       yield* seedWork
-      if (mutation.name === "workflows.stopAll") {
-        yield* transact(Admin.jobs.pause(["effect-dgen/workflow", "Invoice"]))
-        yield* Admin.workflows.retryAll("Invoice", { from: "send" })
-      }
       const input = yield* Input.decodeNamed(mutation, WITH_WORK[mutation.name] ?? CASES[mutation.name] as Fields)
       const texts: Array<string> = []
       yield* runMutation(mutation, input, { tool: "cli" }, (text) => texts.push(text))

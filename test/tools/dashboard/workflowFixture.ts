@@ -1,6 +1,6 @@
 /** An order that has retried a step and waits for a child, for the tests of the dashboard's workflow pages. */
 import { Effect, Layer, Redacted, Schema } from "effect"
-import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import type { ExecutionStatus } from "../../../src/internal/tools/admin/workflows/list.ts"
 import { until } from "../../support/until.ts"
@@ -98,4 +98,32 @@ export const seedPayments = Effect.gen(function*() {
   const [hanging, failed] = [yield* server.call("Pay", "order-1042"), yield* server.call("Pay", "order-1043")]
   yield* untilStatus("Payment", failed, "failed")
   return { hanging, failed }
+})
+
+const Sale = Workflow.make("Sale", { payload, error: Schema.String, idempotencyKey: ({ orderId }) => orderId })
+
+/**
+ * Starts two sales that fail after a charge. A refund that has died stops the first. The refund of the second hangs, and
+ * that sale has had an unsafe interrupt. Returns their ids, and by order the key that the provider has received.
+ */
+export const seedSales = Effect.gen(function*() {
+  const keys = new Map<string, string>()
+  const worker = Sale.toLayer(({ card, orderId }) =>
+    DgenWorkflow.compensable({
+      name: "charge",
+      success: Schema.Redacted(Schema.String),
+      send: (key) => Effect.sync(() => (keys.set(orderId, key), card)),
+      find: () => Effect.succeedNone,
+      compensate: () => orderId === "dead" ? Effect.fail(new Jobs.PermanentFailure({ cause: "closed" })) : Effect.never,
+      timeout: "1 day"
+    }).pipe(Effect.orDie, Effect.andThen(Effect.fail("sold out")))
+  )
+  yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer({ shutdownGrace: 0 })))
+  const start = (orderId: string) =>
+    Tenant.transact(DgenWorkflow.startTx(Sale, { orderId, card: Redacted.make("hunter2") }))
+  const [{ executionId: dead }, { executionId: hanging }] = [yield* start("dead"), yield* start("hanging")]
+  yield* untilStatus("Sale", dead, "stopped")
+  yield* until(Effect.sync(() => keys.size), (size) => size === 2)
+  yield* Tenant.transact(Admin.workflows.interrupt("Sale", hanging, { unsafe: true }))
+  return { dead, hanging, keys }
 })

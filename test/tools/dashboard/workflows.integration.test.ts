@@ -5,7 +5,7 @@ import { DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity } from "effect/workflow"
 import { define, step } from "../../workflows/support.ts"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
-import { seedInvoices, seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
+import { seedInvoices, seedOrder, seedPayments, seedSales, untilStatus } from "./workflowFixture.ts"
 
 useBrowser()
 
@@ -228,5 +228,28 @@ browserTest(
       await dialog.getByText("this execution is over").waitFor()
       assert.isTrue(await dialog.getByRole("button", { name: "Retry" }).isDisabled())
     })
+  })
+)
+
+browserTest(
+  "an execution can be terminated only where give-up does not apply, and its page then shows the keys",
+  Effect.gen(function*() {
+    const { dead, hanging, keys } = yield* seedSales
+    const { navigate, page } = yield* openPage()
+    const terminate = page.getByRole("button", { name: "Terminate …" })
+    yield* navigate(`execution?workflow=Sale&id=${dead}`)
+    yield* browse(async () => {
+      await page.getByRole("button", { name: "Give up …" }).waitFor()
+      assert.strictEqual(await terminate.count(), 0)
+    })
+    yield* navigate(`execution?workflow=Sale&id=${hanging}`)
+    yield* browse(async () => {
+      await terminate.click()
+      await page.getByRole("dialog").getByText("even after a rollback").waitFor()
+      await page.getByRole("dialog").getByRole("button", { name: "Terminate" }).click()
+      await page.getByRole("group", { name: "Requests that were not undone" }).getByText(keys.get("hanging")!).waitFor()
+      await terminate.waitFor({ state: "detached" })
+    })
+    yield* untilStatus("Sale", hanging, "interrupted")
   })
 )

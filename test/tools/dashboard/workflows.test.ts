@@ -6,7 +6,7 @@ import { Activity, Workflow } from "effect/workflow"
 import { define } from "../../workflows/support.ts"
 import { dashboard } from "../admin/requests.ts"
 import { mountDashboard, MUTATION_HEADERS, serveAndSignIn, test } from "./support.ts"
-import { seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
+import { seedOrder, seedPayments, seedSales, untilStatus } from "./workflowFixture.ts"
 
 test(
   "the dashboard lists executions, shows their steps with redaction, and interrupts and removes them",
@@ -82,6 +82,39 @@ test(
     yield* untilStatus("Stuck", id, "interrupted")
   })
 )
+
+for (const [operation, sale] of [["workflows.giveUp", "dead"], ["workflows.terminate", "hanging"]] as const) {
+  test(
+    `${operation} needs its own permission, is audited, and shows the keys without the payload's secret`,
+    Effect.gen(function*() {
+      const { keys, ...ids } = yield* seedSales
+      const post = Effect.fnUntraced(function*(allowed: string, id: string) {
+        const request = yield* mountDashboard({
+          authorize: (access) => Effect.succeed(access.operation === allowed),
+          identify: () => Effect.succeed("ada")
+        })
+        const body = { operation, workflow: "Sale", id }
+        const response = yield* request("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
+        return { status: response.status, text: yield* Effect.promise(() => response.text()) }
+      })
+      const unsettled = Effect.map(Tenant.transact(Admin.workflows.get("Sale", ids[sale])), (row) => row.unsettled)
+      assert.strictEqual((yield* post("workflows.interrupt", ids[sale])).status, 403)
+      assert.isUndefined(yield* unsettled)
+      assert.strictEqual((yield* post(operation, sale === "dead" ? ids.hanging : ids.dead)).status, 409)
+      const { text } = yield* post(operation, ids[sale])
+      const shown = yield* (yield* serveAndSignIn({ values: true })).query(
+        `workflows.get?workflow=Sale&id=${ids[sale]}`
+      )
+      for (const answer of [text, shown.text]) {
+        assert.include(answer, keys.get(sale)!)
+        assert.notInclude(answer, "hunter2")
+      }
+      const { items } = yield* Tenant.transact(Admin.audit.list())
+      assert.deepStrictEqual(items.map(({ outcome }) => outcome), ["succeeded", "failed", "denied"])
+      assert.deepInclude(items[0], { operation, user: "ada", input: { workflow: "Sale", id: ids[sale] } })
+    })
+  )
+}
 
 test(
   "the dashboard refuses a retry that would keep interrupted children, and names them",
