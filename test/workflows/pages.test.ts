@@ -5,7 +5,7 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
 import { computeExecutionId } from "../../src/internal/workflows/storage/executionKeys.ts"
 import * as Layout from "../../src/internal/workflows/storage/layout.ts"
-import { linkChild, PAGE_ROWS, stop } from "../../src/internal/workflows/storage/stateMachine.ts"
+import { linkChild, PAGE_ROWS, suspend } from "../../src/internal/workflows/storage/stateMachine.ts"
 import { clearing } from "../support/commits.ts"
 import { backgroundStep } from "../support/races.ts"
 import { until } from "../support/until.ts"
@@ -69,15 +69,17 @@ test("neither the failure nor the removal of its owner takes a child from a pare
   assert.strictEqual(yield* lateResult, "parcel")
 })
 
-test("a new worker continues an execution that did not fit, behind a page of those that an operator has stopped", function*() {
-  const addStopped = (numbers: Array<number>, kind: "operator" | "mismatch") =>
+test("a new worker continues an execution that did not fit, behind a page of those that have lost their runs", function*() {
+  const addStopped = (numbers: Array<number>, kind: "lostRuns" | "mismatch") =>
     backgroundStep(Effect.fnUntraced(function*(tx) {
       for (const n of numbers) {
         const address = { workflow: "Flow", id: (yield* DgenWorkflow.startTx(Flow, { n })).executionId }
-        yield* stop(tx, address, (yield* Layout.readState(tx, address))!, { kind, message: "" })
+        const state = (yield* Layout.readState(tx, address))!
+        const stop = { status: "stopped", problem: { kind, message: "" }, waits: [], wakeAt: Infinity } as const
+        yield* suspend(tx, address, state, { ...stop, revision: state.revision })
       }
     }))
-  yield* addStopped(Array.range(2, PAGE_ROWS + 1), "operator")
+  yield* addStopped(Array.range(2, PAGE_ROWS + 1), "lostRuns")
   yield* Effect.delay(addStopped([1], "mismatch"), 1)
   const { counts } = yield* startFlow(Effect.succeed("done"))
   assert.deepStrictEqual([yield* result, counts.runs], ["done", 1])

@@ -193,7 +193,7 @@ export interface WorkflowClient<Payload, Success, Error> {
    * execution's id, such as its key.
    */
   readonly interrupt: (executionId: string, options?: Abortable) => Promise<void>
-  /** Runs a suspended execution again. */
+  /** Runs a suspended execution again. One with a compensation whose twelve hours are over stays stopped, with a warning. */
   readonly resume: (executionId: string, options?: Abortable) => Promise<void>
   /**
    * Completes a `DurableDeferred` with a value, for example in a webhook. Only the first completion counts. Returns what
