@@ -119,6 +119,8 @@ export class StoreSlot {
   readonly load: StoreLoad
   /** The attempt whose body is running. */
   runningBody: Attempt | undefined
+  /** The monotonic time at which a new request has asked for the slot. It is `undefined` for other work. */
+  readonly requestMillis: number | undefined
   readonly #tenant: object
   #permit: PoolPermit
   #attemptStartMillis = 0
@@ -131,6 +133,7 @@ export class StoreSlot {
     this.#tenant = tenant
     this.load = load
     this.#permit = this.#request(workClass)
+    this.requestMillis = workClass === "request" ? this.#permit.sinceMillis : undefined
   }
 
   get workClass(): SharedClass {

@@ -20,11 +20,15 @@
  * 4. A watch is refused, because it would miss the writes of the later members.
  * 5. A member that is refused, is slow or fails its attempt adds nothing, and must run alone. So must all members after
  *    an error that one of them may have caused.
+ * 6. The candidates run in order of arrival, except in an overload (`newestFirst.ts`). Each would then run just as its
+ *    caller leaves, so the newest run first. The oldest candidate that is no new request, such as a job's transaction,
+ *    runs before those, because it would otherwise wait until the callers of all older requests have left.
  */
 import type * as Clock from "effect/Clock"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { constVoid } from "effect/Function"
 import {
   type CommitRequest,
   type DriverTransaction,
@@ -60,6 +64,10 @@ export interface Candidate {
   /** Its latest attempt, whose reads are prefetched. */
   readonly latest: Attempt
   mustRunAlone: boolean
+  /** The monotonic time of its arrival, if it is a new request of the application. Other work, such as a job's, has none. */
+  readonly requestMillis: number | undefined
+  /** Called for the oldest candidate. Returns whether a later one runs instead, because of an overload (`newestFirst.ts`). */
+  picksNewest(): boolean
   /** Runs its next attempt on `member`. Returns `false` if it no longer waits. */
   start(member: Member): boolean
   /** Gives up its place among the waiting writers. */
@@ -179,7 +187,7 @@ class SharedCommit {
     return true
   }
 
-  /** Runs the candidates in order, until the time is up. */
+  /** Runs the candidates one after the other, until the time is up. */
   runMembers(candidates: ReadonlyArray<Candidate>, clock: Clock.Clock): Effect.Effect<unknown> {
     const endMillis = monotonicMillis(clock) + MAX_START_MILLIS
     const run = (candidate: Candidate) =>
@@ -188,14 +196,27 @@ class SharedCommit {
           candidate.mustRunAlone = !member.isAccepted
           resume(Effect.void)
         })
-        if (monotonicMillis(clock) > endMillis || !candidate.start(member)) resume(Effect.void)
+        if (!candidate.start(member)) resume(Effect.void)
         return Effect.sync(() => {
           member.close()
           candidate.leave()
         })
       })
+    const rest = [...candidates]
+    let otherWork = rest.find(({ requestMillis }) => requestMillis === undefined)
+    const pick = (): Candidate => {
+      const picked = rest[0]!.picksNewest() ? otherWork ?? rest.at(-1)! : rest[0]!
+      if (picked === otherWork) otherWork = undefined
+      rest.splice(rest.indexOf(picked), 1)
+      return picked
+    }
+    const runAll = Effect.whileLoop({
+      while: () => rest.length > 0 && monotonicMillis(clock) <= endMillis,
+      body: () => run(pick()),
+      step: constVoid
+    })
     const realMillis = getTestTime(clock) === undefined ? Infinity : SLOW_MILLIS
-    return completesWithin(Effect.forEach(candidates, run, { discard: true }), SLOW_MILLIS, realMillis)
+    return completesWithin(runAll, SLOW_MILLIS, realMillis)
   }
 
   commit(): Effect.Effect<Uint8Array, BackendError> {

@@ -5,6 +5,7 @@
  * A list exists while a transaction has it open. A bounded number of unused lists is kept besides.
  */
 import type * as Clock from "effect/Clock"
+import { NewestFirst } from "../../../base/scheduling/newestFirst.ts"
 import { isManualClock } from "../../../base/scheduling/scheduler.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import type { Backoff } from "./backoffRequest.ts"
@@ -18,6 +19,8 @@ export const RECENT_MILLIS = 5_000
 export interface WaitList<Entry = unknown> {
   /** The waiting and running transactions in arrival order, and whether each writes the object. */
   readonly entries: Map<Entry, boolean>
+  /** Decides when a shared commit runs the newest requests first. */
+  readonly order: NewestFirst
   /** Number of conflicts since the latest commit. */
   conflicts: number
   /** The number of attempts that the tenant layer had sent to the store (`admissions`) at the latest conflict. */
@@ -53,6 +56,7 @@ export class WaitLists<Entry> {
   open(id: string): WaitList<Entry> {
     const list = this.#lists.get(id) ?? {
       entries: new Map(),
+      order: new NewestFirst(),
       conflicts: 0,
       admissionsAtConflict: 0,
       resumeMillis: -Infinity,

@@ -144,8 +144,8 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
 
 const runWithMarker = <A, E>(state: TransactionState<A, E>): Effect.Effect<A, E | BackendError> => {
   const { clock, target } = state
-  const run = Effect.onExitPrimitive(retryLoop(state), () => {
-    state.reservation?.close()
+  const run = Effect.onExitPrimitive(retryLoop(state), (exit) => {
+    state.reservation?.close(Exit.hasInterrupts(exit))
   })
   if (target.commitMarkers === undefined) return run
   return target.commitMarkers.withMarker(target, clock, (marker) => {

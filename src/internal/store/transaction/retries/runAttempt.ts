@@ -151,7 +151,7 @@ const commitIfGranted = <A, E>(
   const { writes } = state.target
   if (writes !== undefined && state.options.isPoll !== true) writes.count++
   if (tx.failure === undefined && needsReservation(tx, requests)) {
-    state.reservation ??= new Reservation(tx, state.clock)
+    state.reservation ??= new Reservation(tx, state.clock, state.slot?.requestMillis)
     const isGranted = state.reservation.admit(tx, requests, state.member !== undefined)
     if (!isGranted) return failedBeforeCommit(NOT_GRANTED)
   }
