@@ -1,4 +1,4 @@
-/** Runs the query of "Scaling to zero" in docs/operations/overload.md against each kind of work. */
+/** Runs the query of "Scaling to zero" in docs/operations/autoscaling.md against each kind of work. */
 import { assert, it } from "@effect/vitest"
 import { Array, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { Admin, DgenPersistence, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant } from "effect-dgen"
@@ -10,7 +10,7 @@ import { define } from "../../workflows/support.ts"
 import { freshSchema, run, server, session } from "./support.ts"
 
 const { transact } = Tenant
-const QUERY = markdownBlocks("docs/operations/overload.md").find(({ language }) => language === "sql")!.code
+const QUERY = markdownBlocks("docs/operations/autoscaling.md").find(({ language }) => language === "sql")!.code
 
 const fields = {
   hosted: true,
