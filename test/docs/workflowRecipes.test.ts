@@ -1,4 +1,4 @@
-/** Runs the order and "Sleep until a date" of docs/guides/workflows.md, and the payments of docs/how-to/sagas.md, with faults. */
+/** Runs the order, the invoice and "Sleep until a date" of docs/guides/workflows.md, and the payments of docs/how-to/sagas.md, with faults. */
 import { assert, it } from "@effect/vitest"
 import { Array, Console, DateTime, Effect, Fiber, Layer, Logger, Option, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
@@ -21,6 +21,12 @@ const order = await importCode(
 const { sleepUntil } = await importCode(
   "sleep-until",
   `${codeOf(GUIDE, "const sendInvoice", "const sleepUntil")}\nexport { sleepUntil }`
+)
+const mail = await importCode(
+  "send-invoice",
+  `${codeOf(GUIDE, "const sendInvoice").replace("const requestMail", "let requestMail")}
+  export const use = (request) => requestMail = request
+  export { sendInvoice }`
 )
 const saga = await importCode(
   "saga",
@@ -81,6 +87,24 @@ it.effect("sleepUntil wakes at its date in a replay, and not at all before a dat
     assert.strictEqual((yield* runTask(Effect.tap(body, record), "61 days"))._tag, "Success")
     assert.deepStrictEqual(days.slice(-3), [30, 30, 60])
   }))
+
+for (
+  const [fault, request, reason] of [
+    ["rejects", () => Promise.reject(new Error("bad address")), /bad address/],
+    ["hangs", () => new Promise(() => {}), /Timeout/]
+  ] as const
+) {
+  it.effect(`the guide's invoice is tried six times with one key if the mail client ${fault}`, () =>
+    Effect.gen(function*() {
+      const keys: Array<string> = []
+      mail.use((key: string) => (keys.push(key), request()))
+      const reasons: Array<string> = []
+      const send = mail.sendInvoice("invoice") as Effect.Effect<void, { readonly reason: string }>
+      yield* runTask(Effect.map(Effect.flip(send), ({ reason }) => reasons.push(reason)), "40 minutes")
+      assert.deepStrictEqual([keys.length, new Set(keys).size], [6, 1])
+      assert.match(reasons[0]!, reason)
+    }))
+}
 
 /** Replaces the how-to's refund with one that applies each key once, and returns the refunds by key. */
 const recordRefunds = () => {
