@@ -66,6 +66,7 @@ for (
     (cleanUp: Effect.Effect<void, never, any>) => Effect.Effect<void, never, any>
   >({
     "Effect.ensuring": (cleanUp) => Effect.ensuring(Effect.void, cleanUp),
+    "Effect.onError": (cleanUp) => Effect.ignore(Effect.onError(Effect.fail("declined"), () => cleanUp)),
     "an inner Effect.scoped": (cleanUp) => Effect.scoped(Effect.addFinalizer(() => cleanUp))
   })
 ) {
