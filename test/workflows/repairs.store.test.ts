@@ -129,6 +129,19 @@ workflowSuite("giveUp", (test) => {
     )
   }
 
+  for (const [place, before] of Object.entries({ first: Effect.void, "after an activity": step([], "look up") })) {
+    test(
+      `the activity that runs again does not repeat a refund that its clean-up has made directly, ${place}`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const cleanUp = onEnd(inOrder(Effect.as(before as Work, ""), note(log, "refund"), bug))
+        yield* startFlow(step(log, "pack", cleanUp as Work))
+        yield* Effect.all([start(), untilGiveUpApplies, giveUp, result])
+        assert.deepStrictEqual(log, ["pack", "refund", "pack"])
+      })
+    )
+  }
+
   test(
     "it does not give up the clean-up of an activity's next attempt",
     Effect.gen(function*() {

@@ -225,8 +225,7 @@ export class Calls {
 
   #wait(path: Path, source: Source): Effect.Effect<void> {
     const key = toEventKey(path)
-    const wait = this.#run.loop.wait(key, source)
-    return source.isOrdered ? this.#run.finalizers.unlessGivenUp(key, wait) : wait
+    return this.#run.finalizers.unlessGivenUp(key, this.#run.loop.wait(key, source))
   }
 
   #countTransaction<E>(commit: Effect.Effect<Entry, E>): Effect.Effect<Entry, E> {

@@ -171,7 +171,7 @@ export class Finalizers {
     return this.givenUp.some((name) => name === fitToKey(nameOf(finalizer)) || name === fitToKey(finalizer.place))
   }
 
-  /** Makes the call `key` of the function, unless its finalizer is given up and no earlier run has made it. */
+  /** Makes the call `key`, unless its finalizer is given up and the replay need not reach the call. */
   unlessGivenUp(key: string, call: Effect.Effect<void>): Effect.Effect<void> {
     return Effect.withFiber((fiber) => {
       const finalizer = fiber.getRef(CurrentFinalizer)
@@ -279,6 +279,8 @@ export class Finalizers {
 
   #close(finalizer: Finalizer, instance: WorkflowInstance["Service"], close: Effect.Effect<void>): Effect.Effect<void> {
     const { address, history, services } = this.#run
+    // Inside an activity, a finalizer can have effects without making a call, and no replay has to follow it.
+    if (finalizer.isInActivity && this.isGivenUp(finalizer)) return Effect.void
     return Effect.flatMap(Effect.exit(Effect.provideService(close, CurrentFinalizer, finalizer)), (exit) => {
       // The run is being dropped from memory, or the finalizer has called `Workflow.suspend`. A later run repeats it.
       if (instance.abandoned || instance.suspended) return exit

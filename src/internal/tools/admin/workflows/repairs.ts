@@ -172,8 +172,9 @@ const writeUnsettled = (tx: Attempt, address: Layout.Address, value: Layout.Unse
 
 export const askToGiveUp = Effect.fnUntraced(function*({ id, workflow }: Layout.Address) {
   const state = yield* requireState(yield* CurrentAttempt, { workflow, id })
-  return "What you give up is never tried again, and the execution goes on without it. You must then settle it by " +
-    `hand. For ${Layout.formatAddress({ workflow, id })}, give up ${listFailedFinalizers(state).join(", and ")}?`
+  return "What you give up is never tried again, and the execution goes on without it. If an activity has " +
+    "registered it, that activity runs again. You must then settle it by hand. " +
+    `For ${Layout.formatAddress({ workflow, id })}, give up ${listFailedFinalizers(state).join(", and ")}?`
 })
 
 export const giveUp = Effect.fnUntraced(function*(input: Layout.Address) {
