@@ -125,12 +125,28 @@ const readTypeLimits = (
     rateLimit === undefined ? Effect.undefined : RateLog.read(jobScope, rateLimit)
   ])
 
-/** Restores the markers whose time has come, and returns the time at which the next one does. */
-const restoreMarkers = (jobScope: JobScope, { claims }: JobTypeRuntime, request: ClaimRequest) =>
-  Effect.map(ReadyKeys.restoreDueMarkers(jobScope, request.maxScheduledTime ?? -Infinity, request.limit), (millis) => {
-    claims.hasDueMarkers = millis <= jobScope.tx.timeMillis
-    return millis
-  })
+/**
+ * Restores the markers whose time has come, and returns the time at which the next one does.
+ *
+ * Ending a hold that another version of the application has made wakes the workers of both versions. If this claim then
+ * neither starts the key's job nor holds the key, the other version holds it again, and the two repeat that in a busy loop.
+ * So a claim without room for a job ends no such hold. Other obstacles, such as undecodable data, show only in the scan.
+ * A process that has ended such holds therefore waits before it ends more, unless it has started a job since.
+ */
+const restoreMarkers = (jobScope: JobScope, { claims }: JobTypeRuntime, request: ClaimRequest, hasRoom: boolean) => {
+  const { onCommit, timeMillis } = jobScope.tx
+  // A clock that has been set back must not lengthen the wait.
+  const endedMillis = claims.foreignHoldsEndedMillis <= timeMillis ? claims.foreignHoldsEndedMillis : -Infinity
+  const foreignFromMillis = hasRoom ? endedMillis + ReadyKeys.FOREIGN_HOLDS_DELAY_MILLIS : Infinity
+  return Effect.map(
+    ReadyKeys.restoreDueMarkers(jobScope, request.maxScheduledTime ?? -Infinity, request.limit, foreignFromMillis),
+    ({ hasEndedForeign, nextMillis }) => {
+      claims.hasDueMarkers = nextMillis <= timeMillis
+      if (hasEndedForeign) onCommit.push(() => claims.foreignHoldsEndedMillis = timeMillis)
+      return nextMillis
+    }
+  )
+}
 
 /** Claims jobs within a transaction of `transactClaim`. */
 export const claimJobs = Effect.fnUntraced(function*(
@@ -179,7 +195,7 @@ export const claimJobs = Effect.fnUntraced(function*(
   if (wanted <= 0 && !hasDueMarkers) return { ...empty, hasMore: request.limit > 0 }
   const [running, changed, typeLog] = yield* readTypeLimits(jobScope, runtime, settings)
   if (hasDueMarkers && (wanted <= 0 || running >= maxRunning)) {
-    return yield* Effect.as(restoreMarkers(jobScope, runtime, request), { ...empty, hasMore: true })
+    return yield* Effect.as(restoreMarkers(jobScope, runtime, request, false), { ...empty, hasMore: true })
   }
   if (running >= maxRunning) return { ...empty, watch: runtime.changedWatch, observed: changed! }
   // Two concurrent claims could otherwise both take the last free place.
@@ -187,7 +203,9 @@ export const claimJobs = Effect.fnUntraced(function*(
 
   const hasKeys = yield* ReadyKeys.hasKeys(jobScope)
   const [nextMarkerAt] = yield* allReads([
-    hasKeys || hasDueMarkers ? restoreMarkers(jobScope, runtime, request) : Effect.succeed(Infinity),
+    hasKeys || hasDueMarkers
+      ? restoreMarkers(jobScope, runtime, request, typeLog?.room !== 0)
+      : Effect.succeed(Infinity),
     unkeyed.cursor.fill(pageRows)
   ])
   const random = yield* Random.Random

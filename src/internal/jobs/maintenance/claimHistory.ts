@@ -49,6 +49,8 @@ export class ClaimHistory {
   hasLost = false
   /** Whether the latest claim found more concurrency keys that had become due than it could write markers for. */
   hasDueMarkers = false
+  /** When a claim last resumed keys that another version of the application had held, unless a job has started since. */
+  foreignHoldsEndedMillis = -Infinity
   #localClaims = 0
   #lastKey: Tuple.Element | undefined
   readonly #positions = new Map<string, Uint8Array>()
@@ -103,6 +105,7 @@ export class ClaimHistory {
     isFirstAttempt: boolean
   ): void {
     this.#localClaims += count
+    this.foreignHoldsEndedMillis = -Infinity
     this.lastLane = last.lane
     this.#lastKey = last.concurrencyKey
     if (!isFirstAttempt) return

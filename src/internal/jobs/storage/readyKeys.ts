@@ -105,7 +105,7 @@ const MAX_RESTORED = 200
  * The wait before a claim ends more _foreign_ holds: those made by a version of the application with other limits.
  * During a deploy, two versions would otherwise end and remake each other's holds in a busy loop.
  */
-const FOREIGN_HOLDS_DELAY_MILLIS = 1_000
+export const FOREIGN_HOLDS_DELAY_MILLIS = 1_000
 
 const EMPTY = new Uint8Array(0)
 
@@ -278,8 +278,8 @@ const consumeWakeEntries = Effect.fnUntraced(function*(jobScope: JobScope, dueMi
   return nextMillis
 })
 
-/** Ends the holds whose time has come, and up to `maxForeign` of those under other limits. Returns when to do so again. */
-const endDueHolds = Effect.fnUntraced(function*(jobScope: JobScope, maxForeign: number) {
+/** Ends the holds whose time has come, and from `foreignFromMillis` on also up to `maxForeign` of those under other limits. */
+const endDueHolds = Effect.fnUntraced(function*(jobScope: JobScope, maxForeign: number, foreignFromMillis: number) {
   const { keys, model, tx } = jobScope
   const ends = HoldEnds.of(keys)
   const own = ends.bounds({ within: [limitsIdOf(model)] })
@@ -288,24 +288,32 @@ const endDueHolds = Effect.fnUntraced(function*(jobScope: JobScope, maxForeign: 
     ends.range(tx, { end: own.begin, limit: maxForeign, snapshot: true }),
     ends.range(tx, { begin: own.end, limit: maxForeign, snapshot: true })
   ])
+  const foreign = others.flat()
+  const hasEndedForeign = foreign.length > 0 && foreignFromMillis <= tx.timeMillis
   // The columns of these rows are `[limitsId, end time, concurrency key]`.
-  const ended = [...due, ...others.flat()]
+  const ended = hasEndedForeign ? [...due, ...foreign] : due
   for (const row of ended) ends.remove(tx, row)
   yield* allReads(ended.filter(Table.isIntact).map(({ key }) => resume(jobScope, key[2])))
-  const hasMoreForeign = others.some(({ length }) => length === maxForeign)
+  const hasMoreForeign = hasEndedForeign ? others.some(({ length }) => length === maxForeign) : foreign.length > 0
+  const nextForeignMillis = hasEndedForeign ? tx.timeMillis + FOREIGN_HOLDS_DELAY_MILLIS : foreignFromMillis
   const nextEndMillis = nextMillis === NEVER ? Infinity : nextMillis
-  return Math.min(nextEndMillis, hasMoreForeign ? tx.timeMillis + FOREIGN_HOLDS_DELAY_MILLIS : Infinity)
+  return { nextMillis: Math.min(nextEndMillis, hasMoreForeign ? nextForeignMillis : Infinity), hasEndedForeign }
 })
 
 /**
- * Restores the markers whose time has come, for a claim of `limit` jobs that are due by `dueMillis`. Returns the time at which
- * the next one returns, or `Infinity`.
+ * Restores the markers whose time has come, for a claim of `limit` jobs that are due by `dueMillis`. Foreign holds stay until
+ * `foreignFromMillis`. `nextMillis` is the time at which the next marker returns, or `Infinity`.
  */
-export const restoreDueMarkers = (jobScope: JobScope, dueMillis: number, limit: number): Effect.Effect<number> =>
+export const restoreDueMarkers = (
+  jobScope: JobScope,
+  dueMillis: number,
+  limit: number,
+  foreignFromMillis: number
+): Effect.Effect<{ readonly nextMillis: number; readonly hasEndedForeign: boolean }> =>
   Effect.map(
     allReads([
       consumeWakeEntries(jobScope, Math.max(dueMillis, jobScope.tx.timeMillis)),
-      endDueHolds(jobScope, Math.min(MAX_RESTORED, Math.max(8 * PROBE_ROWS, limit)))
+      endDueHolds(jobScope, Math.min(MAX_RESTORED, Math.max(8 * PROBE_ROWS, limit)), foreignFromMillis)
     ]),
-    (times) => Math.min(...times)
+    ([nextWakeMillis, holds]) => ({ ...holds, nextMillis: Math.min(nextWakeMillis, holds.nextMillis) })
   )

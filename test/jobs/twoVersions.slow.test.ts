@@ -1,0 +1,50 @@
+/**
+ * Tests two versions of an application whose limits per key differ. The old one holds a key that is at its limit. The new
+ * one would allow that key another job, but something else keeps it from starting the job.
+ */
+import { assert } from "@effect/vitest"
+import { Effect, Schema } from "effect"
+import { Backend, Jobs } from "effect-dgen"
+import { interceptCommits } from "../support/commits.ts"
+import { addJobs, assertConsistent, makeWork, memoryTest, Runs, StoreCounts, type Work } from "./queues.ts"
+import { acceptNow } from "./support.ts"
+
+const OPTIONS = { maxAttempts: 2, leaseTimeout: "1 minute" } as const
+const Old = makeWork({ ...OPTIONS, maxRunningPerConcurrencyKey: 1 })
+const NEW = { ...OPTIONS, maxRunningPerConcurrencyKey: 2 }
+
+const SECONDS = 3
+
+/**
+ * Starts an old worker that runs a job of the key and holds a second one, and then a worker of `work`. Returns their commits
+ * in the next `SECONDS`.
+ */
+const countCommits = Effect.fnUntraced(function*(runs: Runs, work: Work) {
+  const counts = new StoreCounts()
+  // The new worker hears late of its own commits, so the old one has held the key again before the next claim.
+  const slow = interceptCommits(yield* Backend.Backend, (_, commit) => Effect.tap(commit, Effect.sleep(10)))
+  yield* addJobs(Old, "key", 2)
+  yield* Effect.andThen(counts.of(runs.startWorker(Old, 5)), Effect.sleep(100))
+  yield* Effect.provideService(counts.of(runs.startWorker(work, 5)), Backend.Backend, slow)
+  yield* Effect.sleep(100)
+  counts.commits = 0
+  yield* Effect.sleep(1_000 * SECONDS)
+  assert.strictEqual(runs.running("key"), 1)
+  yield* assertConsistent
+  return counts.commits
+})
+
+memoryTest("a worker whose rate is used up leaves the holds of another version until it has room", function*() {
+  const runs = new Runs(() => "1 hour")
+  const rated = makeWork({ ...NEW, rateLimit: { limit: 1, window: "10 seconds" } })
+  yield* Effect.andThen(addJobs(rated, "other"), acceptNow(rated))
+  assert.strictEqual(yield* countCommits(runs, rated), 0)
+  yield* Effect.sleep("7 seconds")
+  assert.strictEqual(runs.running("key"), 2)
+})
+
+memoryTest("a worker that cannot decode a held key's job does not end the hold in a busy loop", function*() {
+  const other = Jobs.make("work", { data: Schema.String.check(Schema.isMinLength(10)), ...NEW })
+  const commits = yield* countCommits(new Runs(() => "1 hour"), other)
+  assert.isAtMost(commits, 10 * SECONDS)
+})
