@@ -289,7 +289,9 @@ export class Scan {
       return this.#holdBack(id, row) ? passed("dequeued") : "left"
     }
     // Data is usually in the row. Finding the data that is not decodes all rows again, so that waits for the first case.
-    if (row.body.bytes === undefined) yield* prefetchData(jobScope, () => this.#idsToPrefetch.splice(0))
+    if (row.body.bytes === undefined) {
+      yield* prefetchData(jobScope, () => this.#idsToPrefetch.splice(0), MAX_CLAIM_DATA_BYTES - this.#dataBytes)
+    }
     const { data } = yield* readData(tx, keys, id, row)
     this.#dataBytes += data.length
     const decoded = decodeData(model, id, data)

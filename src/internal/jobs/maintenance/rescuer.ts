@@ -51,11 +51,13 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction, transactReportingFailures } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { elementToMapKey, type JobScope, type JobTypeModel, loopOptions, sameElement } from "../definition/model.ts"
+import type { BatchBudget } from "../storage/batchLimits.ts"
 import { hasUnresolvedOutcomes, startResolver } from "../storage/dependents.ts"
 import { coversRun, Heartbeats, type LeaseName, leaseRecords, Leases } from "../storage/leaseRecords.ts"
+import { lookAheadOfJobs } from "../storage/lookAheadOfJobs.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
-import { expire } from "../storage/stateMachine.ts"
+import { expire, readForFailure } from "../storage/stateMachine.ts"
 import { clean, ENDED_STATES, nextRemovalTime } from "./cleaner.ts"
 import { cleanKeys, readKeyWork } from "./keyCleaner.ts"
 import { processEntries, sweep, type SweepBatch } from "./sweep.ts"
@@ -184,12 +186,20 @@ const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">
       return undefined
     }
     const { entries, hasCleared, names } = yield* readExpired(jobScope, upTo, skip + limit)
-    const expireOne = Effect.fnUntraced(function*(id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) {
-      const name = names.get(entry)!
-      // A record can still list a job that has since ended, or that is running under another lease.
-      if (row !== undefined && coversRun(name, row.token)) yield* expire(jobScope, id, row)
-      const { jobIds } = yield* leaseRecords(tx).load(keys, name)
-      leaseRecords(tx).keepOnly(keys, name, jobIds.filter((other) => !sameElement(other, id)))
+    const expireOne = Effect.fnUntraced(
+      function*(id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array, budget: BatchBudget) {
+        const name = names.get(entry)!
+        budget.recordData(row?.body.dataBytes ?? 0)
+        // A record can still list a job that has since ended, or that is running under another lease.
+        if (row !== undefined && coversRun(name, row.token)) yield* expire(jobScope, id, row)
+        const { jobIds } = yield* leaseRecords(tx).load(keys, name)
+        leaseRecords(tx).keepOnly(keys, name, jobIds.filter((other) => !sameElement(other, id)))
+      }
+    )
+    const ids = entries.slice(skip).flatMap(({ id }) => id === undefined ? [] : [id])
+    lookAheadOfJobs(jobScope, ids, (trial, id, row, budget) => {
+      budget.recordData(row.body.dataBytes)
+      return readForFailure(trial, id, row)
     })
     const cursor = yield* processEntries(runtime, jobScope, entries.slice(skip), skip, expireOne)
     return cursor ?? (hasCleared ? { skip } : undefined)

@@ -27,7 +27,12 @@ export const processEntries = Effect.fnUntraced(function*(
   jobScope: JobScope,
   entries: ReadonlyArray<IndexEntry>,
   skip: number,
-  use: (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => Effect.Effect<unknown>
+  use: (
+    id: Tuple.Element,
+    row: StoredJobRow | undefined,
+    entry: Uint8Array,
+    budget: BatchBudget
+  ) => Effect.Effect<unknown>
 ): Effect.fn.Return<BatchCursor | undefined> {
   if (entries.length === 0) return undefined
   yield* prefetchRows(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]))
@@ -39,7 +44,7 @@ export const processEntries = Effect.fnUntraced(function*(
       skip++
       continue
     }
-    yield* use(id, row, key)
+    yield* use(id, row, key, budget)
     budget.recordJob(row?.parents?.count ?? 0)
     if (budget.isExhausted) break
   }

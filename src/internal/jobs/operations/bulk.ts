@@ -36,8 +36,9 @@ import {
   sameElement,
   withJobScope
 } from "../definition/model.ts"
-import { BatchBudget } from "../storage/batchLimits.ts"
+import { BatchBudget, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
 import { prefetchData, tryLoad } from "../storage/indexes.ts"
+import { lookAheadOfJobs } from "../storage/lookAheadOfJobs.ts"
 import { Dependents, hasEnded, type ParentRef, readParents } from "../storage/parents.ts"
 import { removeJob } from "../storage/removal.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
@@ -219,7 +220,7 @@ const visitJob = Effect.fnUntraced(function*(pass: Pass, visit: Visit) {
     yield* tx.prefetch(() => page.refs.map((ref) => getJobKeys(tx.prefix, ref.type).job(ref.id)))
     if (operation.where !== undefined) {
       const own = page.refs.filter((ref) => sameElement(ref.type, model.type))
-      yield* prefetchData(pass.jobScope, () => own.map((ref) => ref.id))
+      yield* prefetchData(pass.jobScope, () => own.map((ref) => ref.id), MAX_BATCH_BYTES)
     }
     expanded.add(mapKey)
     stack.push({ type, id, isSelected, isExpanded: true, next: page.next }, ...page.refs)
@@ -256,7 +257,17 @@ const runPass = Effect.fnUntraced(function*(
     return stopAt(progress.cursor)
   }
   const page = yield* readPage(model, { state, prefix, cursor: progress.cursor, upTo, limit: MAX_JOBS_PER_PASS })
-  if (operation.prefetch !== undefined) yield* operation.prefetch(jobScope, page.rows.map(({ id }) => id))
+  const ids = page.rows.map(({ id }) => id)
+  if (operation.prefetch !== undefined) yield* operation.prefetch(jobScope, ids)
+  lookAheadOfJobs(
+    jobScope,
+    ids,
+    (trial, id, row) =>
+      Effect.andThen(
+        operation.readRelatives(trial, id, row, undefined) ?? Effect.void,
+        () => operation.apply(trial, id, row)
+      )
+  )
   for (const job of page.rows) {
     if (hasEndedSinceStart(jobScope.keys, operation, job.id, job.row)) continue
     if (yield* matchesWhere(model, operation, job)) stack.push({ type: model.type, id: job.id, isSelected: true })

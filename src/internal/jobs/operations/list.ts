@@ -33,7 +33,15 @@ import {
 import { BatchBudget } from "../storage/batchLimits.ts"
 import { sumTransitions } from "../storage/counts.ts"
 import { countDelayed } from "../storage/delayCounts.ts"
-import { indexesOf, isCurrentIndexKey, isWaiting, prefetchData, readEnded, tryLoad } from "../storage/indexes.ts"
+import {
+  indexesOf,
+  isCurrentIndexKey,
+  isWaiting,
+  prefetchData,
+  prefetchRows,
+  readEnded,
+  tryLoad
+} from "../storage/indexes.ts"
 import { readLeases } from "../storage/leaseRecords.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { decodeRow, JobRows, readData, type StoredJobRow } from "../storage/row.ts"
@@ -313,7 +321,7 @@ export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input
   const { entries, hasMore } = prefix === undefined
     ? yield* readIndexEntries(jobScope, options, limit)
     : yield* readPrefixEntries(jobScope, prefix, options, limit)
-  yield* prefetchData(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]))
+  yield* prefetchData(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]), MAX_PAGE_BYTES)
   const rows: Array<StoredJob> = []
   let bytes = 0
   let index = 0
@@ -343,7 +351,9 @@ export const removeOldestDead = jobOperation(Effect.fnUntraced(function*(jobScop
   yield* applyRules(jobScope.model, LIST_RULES, options)
   let count = 0
   const budget = new BatchBudget(jobScope.tx)
-  for (const { id, key } of yield* readEnded(jobScope, "dead", { limit: options.limit ?? PAGE_LIMIT })) {
+  const entries = yield* readEnded(jobScope, "dead", { limit: options.limit ?? PAGE_LIMIT })
+  yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
+  for (const { id, key } of entries) {
     const row = yield* tryLoad(jobScope, id)
     if (row === "unreadable") continue
     yield* removeEnded(jobScope, id, row, key, "dead")

@@ -83,16 +83,20 @@ export const prefetchRows = ({ keys, tx }: JobScope, ids: () => ReadonlyArray<Tu
 export const leasedKeys = (keys: JobKeys, id: Tuple.Element, token?: Uint8Array): ReadonlyArray<Uint8Array> =>
   token === undefined || hasOwnLease(token) ? [keys.job(id), keys.ownLease(id)] : [keys.job(id)]
 
-/** Maximum size of the data that `prefetchData` reads, in bytes. */
-const MAX_PREFETCHED_BYTES = 1_000_000
-
-/** Prefetches the rows of jobs, and then the separately stored large data of as many as fit in that size. */
-export const prefetchData = (jobScope: JobScope, ids: () => ReadonlyArray<Tuple.Element>): Effect.Effect<void> => {
+/**
+ * Prefetches the rows of jobs, and then the separately stored large data of as many as fit in `maxBytes`. That should be
+ * the amount at which the caller stops reading, because each further job costs a round trip.
+ */
+export const prefetchData = (
+  jobScope: JobScope,
+  ids: () => ReadonlyArray<Tuple.Element>,
+  maxBytes: number
+): Effect.Effect<void> => {
   const { keys, tx } = jobScope
   if (!tx.keyspace.backend.isRemote) return Effect.void
   const all = ids()
   return Effect.flatMap(allReads(all.map((id) => tx.getCommitted(keys.job(id)))), (rows) => {
-    let bytesLeft = tx.pageSize(MAX_PREFETCHED_BYTES)
+    let bytesLeft = tx.pageSize(maxBytes)
     return tx.prefetch(() =>
       rows.flatMap((bytes, index) => {
         const body = bytes && JobRows.value.decode(bytes)?.body

@@ -274,6 +274,16 @@ export const failAttempt = Effect.fnUntraced(function*(
   return after.state
 })
 
+/**
+ * Makes the reads of a failed attempt in a look-ahead. The retry schedule is application code, which a look-ahead does
+ * not run. So this reads both the data, as a retry does, and what the job's death needs.
+ */
+export const readForFailure = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<unknown> =>
+  Effect.andThen(
+    readData(jobScope.tx, jobScope.keys, id, row),
+    failAttempt(jobScope, id, row, { error: "", retryAt: undefined })
+  )
+
 /** Like `failAttempt`. The retry policy of the type receives `cause`, and decides on the next attempt. */
 export const failWithRetry = (
   scope: JobScope,

@@ -35,7 +35,7 @@ import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { Holds } from "../storage/readyKeys.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-import { failAttempt, failWithRetry, finish, release } from "../storage/stateMachine.ts"
+import { failAttempt, failWithRetry, finish, readForFailure, release } from "../storage/stateMachine.ts"
 import { estimateIdBytes, type LeasedJob } from "./leases.ts"
 
 export type HandlerOutcome =
@@ -61,13 +61,14 @@ export interface Completion {
   readonly onSettled?: (wasRecorded: boolean) => void
 }
 
-/** Estimates the number of bytes that completing a job writes: its id, its error, and its final or rewritten data. */
+/** Estimates the number of bytes that completing a job transfers: its id, its error, and its data. */
 const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
   // The handler's result is merged with the stored fields that only a newer schema knows, so the stored data counts
   // too.
   const dataBytes = outcome._tag === "Finish" && outcome.data ? outcome.data.length + leased.dataBytes : 0
-  const messageLength = "message" in outcome ? outcome.message.length : 0
-  return estimateIdBytes(leased) + Math.max(leased.rewriteBytes, dataBytes) + messageLength
+  // A failure reads the data, to compare it with that of earlier failures.
+  const failureBytes = "message" in outcome ? outcome.message.length + leased.dataBytes : 0
+  return estimateIdBytes(leased) + Math.max(leased.rewriteBytes, dataBytes) + failureBytes
 }
 
 /** The reason of the signals that a shutdown aborts. */
@@ -270,6 +271,7 @@ const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, o
   }
   if (outcome._tag === "Release") return release(jobScope, id, row)
   if (outcome._tag === "Fail") {
+    if (jobScope.tx.isLookAhead) return readForFailure(jobScope, id, row)
     return failWithRetry(jobScope, id, row, outcome.failure, outcome.message, outcome.isIgnored)
   }
   const retryAt = outcome.delayMillis === undefined
@@ -296,9 +298,8 @@ export const prefetchCompletions = (jobScope: JobScope, completions: ReadonlyArr
 /**
  * Writes the outcome of each completion. It skips and returns those whose lease was lost.
  *
- * The end of a job can read further keys, for example those of its dependents.
- * To save a round trip per job, a _look-ahead_ then runs the remaining completions only to fetch their keys. It leaves
- * out failed jobs, whose retry schedule is application code.
+ * The end of an attempt can read further keys, for example those of the job's dependents, or its large data after a
+ * failure. To save a round trip per job, a _look-ahead_ then runs the remaining completions only to fetch their keys.
  */
 export const completeJobs = Effect.fnUntraced(function*(
   jobScope: JobScope,
@@ -309,7 +310,7 @@ export const completeJobs = Effect.fnUntraced(function*(
   let finished = 0
   let started = 0
   lookAheadOnMiss(jobScope.tx, jobScope.model, () => {
-    const rest = completions.slice(started - 1).filter(({ outcome }) => outcome._tag === "Finish")
+    const rest = completions.slice(started - 1)
     return started < completions.length && rest.length > 1
       ? () => withAttempt((tx) => completeJobs({ ...jobScope, tx }, rest))
       : undefined
