@@ -67,12 +67,12 @@ class Ticket extends DgenServer.Service<Ticket>()("Ticket", {
   indexes: { assignee: DgenServer.index((ticket) => [[ticket.assignee]]) }
 }) {}
 
-const tickets = Ticket.layerHost(Ticket.behaviour({
+export const tickets = Ticket.layerHost(Ticket.behaviour({
   init: Effect.succeed({ assignee: -1, text: "x".repeat(500) }),
   handlers: { Assign: (assignee, ticket) => DgenServer.reply(undefined, { ...ticket, assignee }) }
 }))
 
-const assign = (id: number) =>
+export const assign = (id: number) =>
   Effect.flatMap(Ticket.client({ tuid: [id] }), (ticket) => ticket.call("Assign", randomInt(SERVERS), { timeout }))
 
 /** Under this retention, the jobs and the executions that `Store.fill` writes have not expired. */
@@ -91,7 +91,7 @@ const runJob = () => {
   return Effect.andThen(Tenant.transact(Mails.add(id, MAIL)), Effect.promise(() => promise))
 }
 
-const workflows = Layer.provideMerge(orders, DgenWorkflow.layer({ retention: RETENTION }))
+export const workflows = Layer.provideMerge(orders, DgenWorkflow.layer({ retention: RETENTION }))
 
 const LOADS: Record<Operation, Load> = {
   cart: onServers(Carts.Cart.layerHost(Carts.behaviour), (cart) => Carts.addTo(cart, randomUUID())),

@@ -3,6 +3,8 @@ import { Client } from "pg"
 import { type Benchmark, type Case, type Contender, EFFECT_DGEN, type Environment } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import type { FleetSettings } from "./fleet.ts"
+import { largeStore } from "./largeStore.ts"
+import type { OldRowsSettings } from "./oldRows.ts"
 import type { Patch } from "./patch.ts"
 import type { Settings } from "./servers.ts"
 
@@ -13,6 +15,8 @@ interface FastPath {
   /** The module of the participant, and its settings. */
   readonly load: { readonly module: string; readonly processes: number; readonly [setting: string]: unknown }
   readonly holdsSnapshot?: boolean
+  /** Whether it runs on a store that is larger than PostgreSQL's memory. The participant must then have `fill`. */
+  readonly hasLargeStore?: boolean
   readonly warmUpSeconds?: number
 }
 
@@ -30,6 +34,23 @@ const guests = (title: string, tag: FleetSettings["tag"]): FastPath => ({
   load: { module: import.meta.resolve("./fleet.ts"), tag, callers: 16, processes: 4 },
   warmUpSeconds: 14
 })
+
+/** Two processes have 32 callers each. `replacements` switch the read off in `file`. */
+const warmUpRead = (
+  title: string,
+  operation: OldRowsSettings["operation"],
+  file: string,
+  replacements: Patch["replacements"]
+): FastPath => ({
+  title,
+  patch: { file, replacements },
+  load: { module: import.meta.resolve("./oldRows.ts"), operation, callers: 32, processes: 2 },
+  hasLargeStore: true,
+  warmUpSeconds: 15
+})
+
+const removalRead = (title: string, operation: OldRowsSettings["operation"]) =>
+  warmUpRead(title, operation, "workflows/maintenance/cleaner.ts", { "neighbourKeys(tx, address)": "[]" })
 
 export const FAST_PATHS: Record<string, FastPath> = {
   speculate: {
@@ -85,7 +106,22 @@ export const FAST_PATHS: Record<string, FastPath> = {
     title: "Walk of a HashMap's nodes",
     patch: { file: "server/state/hashMapDiff.ts", replacements: { "unsharedEntries(old, next)": "undefined" } },
     load: servers("map")
-  }
+  },
+  warmEvents: warmUpRead("Warm-up read of an event log", "cart", "server/core/steps/reads.ts", {
+    "needsWarmUp(tx)": "false"
+  }),
+  warmIndex: warmUpRead("Warm-up reads of index entries", "index", "server/features/indexes/writer.ts", {
+    "this.#tx.hasSet(this.#server.keys.header)) return read": "true) return read"
+  }),
+  warmEager: warmUpRead("Warm-up reads of an eager start", "execute", "workflows/start/eagerStart.ts", {
+    "neighbourKeys(tx, address, payload)": "[]"
+  }),
+  warmQueued: warmUpRead("Warm-up reads of a queued start", "startTx", "workflows/storage/stateMachine.ts", {
+    "neighbourKeys(tx, address, payload)": "[]",
+    "neighbourKeys(tx, address, rest[0])": "[]"
+  }),
+  warmRemoval: removalRead("Warm-up reads of a removal: removed executions", "removal"),
+  warmBeside: removalRead("Warm-up reads of a removal: calls beside it", "callBesideRemoval")
 }
 
 /** Keeps PostgreSQL from removing dead rows, as a backup does. */
@@ -95,8 +131,11 @@ const holdSnapshot = async ({ cleanUp, url }: Environment) => {
   await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
 }
 
-const toCase = ([id, { holdsSnapshot, load, patch, title, warmUpSeconds = 4 }]: [string, FastPath]): Case => {
-  const start = (module: string): Contender["start"] => async (environment) => {
+const toCase = ([id, fastPath]: [string, FastPath]): Case => {
+  const { hasLargeStore, holdsSnapshot, load, patch, title, warmUpSeconds = 4 } = fastPath
+  const startLargeStore = hasLargeStore ? largeStore(load) : undefined
+  const start = (module: string): Contender["start"] => async (given) => {
+    const environment = await startLargeStore?.(given) ?? given
     if (holdsSnapshot) await holdSnapshot(environment)
     return startProcesses(environment, module, { ...load, patch }, load.processes)
   }

@@ -15,6 +15,12 @@ export const slowSyncEnvironment = (folder: string, micros: number): NodeJS.Proc
   SLOW_SYNC_MICROS: `${Math.round(micros)}`
 })
 
+/** Returns the environment variables that make every read of a page by PostgreSQL slower by `micros`. */
+export const slowReadEnvironment = (folder: string, micros: number): NodeJS.ProcessEnv => ({
+  LD_PRELOAD: compile(folder, "slowRead", "-shared", "-fPIC", "-ldl"),
+  SLOW_READ_MICROS: `${Math.round(micros)}`
+})
+
 /** Starts a proxy for a local port that adds `micros` to every round trip. It runs until this process exits. */
 export const startDelayProxy = async (folder: string, port: number, micros: number): Promise<number> => {
   const proxy = spawn(compile(folder, "delayProxy"), [`${port}`, `${Math.round(micros / 2)}`], {
