@@ -1,9 +1,8 @@
 /** Judges the ends of a saga's executions by the provider's ledger, the store's counters and the logs. It has no model of the engine. */
 import { findInCalls, listViolated, type Rules } from "./checkCalls.ts"
-import { hasEnded } from "./decisions.ts"
-import { callsOf, has, historyOf, isDecision, isUnanswered, type Journal } from "./journal.ts"
+import { type Desk, hasEnded } from "./decisions.ts"
+import { callsOf, has, historyOf, isDecision, isUnanswered } from "./journal.ts"
 import { FINALIZER, nodesOf, type Saga } from "./program.ts"
-import type { Provider } from "./provider.ts"
 import { counterOf } from "./workflows.ts"
 
 export interface End {
@@ -14,9 +13,7 @@ export interface End {
   readonly names: ReadonlyArray<string>
 }
 
-export interface Observation {
-  readonly provider: Provider
-  readonly journal: Journal
+export interface Observation extends Pick<Desk, "journal" | "provider" | "workers"> {
   /** How often each `activityTx` has committed. */
   readonly counters: ReadonlyMap<string, number>
   readonly ends: ReadonlyArray<End>
@@ -79,7 +76,7 @@ const isInDetachedChild = ({ root }: Saga, execution: string): boolean =>
   )
 
 export const findViolations = (saga: Saga, observation: Observation): Array<string> => {
-  const { journal, provider: { ledger, undos } } = observation
+  const { journal, provider: { ledger, undos }, workers } = observation
   const hasSentEarly = saga.cancel?.number === 0 &&
     callsOf(journal, "send").some(({ execution }) => execution.startsWith("a") && !isInDetachedChild(saga, execution))
   const strayUndos = undos.filter(({ execution, name, receipt }) =>
@@ -87,7 +84,7 @@ export const findViolations = (saga: Saga, observation: Observation): Array<stri
   )
   return [
     ...observation.ends.flatMap((end) => findInEnd(saga, end, observation)),
-    ...findInCalls(saga, journal),
+    ...findInCalls(saga, journal, workers.crashedAt < Infinity),
     ...strayUndos.map(({ execution, name }) => `${name} of ${execution} has undone another request`),
     ...hasSentEarly ? ["a was cancelled before its first run, but has sent a request"] : []
   ]

@@ -117,8 +117,8 @@ const rulesOfReport = ({ keys, kind, message }: Report, { before, isCalm, reques
   }
 }
 
-export const findInCalls = ({ cancel, crash, fault, root }: Saga, journal: ReadonlyArray<Entry>): Array<string> => {
-  const isCalm = crash === undefined && !fault?.isDeploy && !cancel?.isUnsafe
+export const findInCalls = (saga: Saga, journal: ReadonlyArray<Entry>, hasCrashed: boolean): Array<string> => {
+  const { cancel, fault, root } = saga
   const requests = nodesOf(root).filter((node) => node.kind === "request")
   const owners = new Map<string, string>()
   return journal.flatMap((entry, index) => {
@@ -126,6 +126,7 @@ export const findInCalls = ({ cancel, crash, fault, root }: Saga, journal: Reado
     if (name === undefined || isDecision(entry)) return []
     const subject = `${name} of ${execution}`
     const request = requests.find((node) => node.name === name)
+    const isCalm = !hasCrashed && !fault?.isDeploy && !(cancel?.isUnsafe && execution === "a")
     const context = { before: historyOf(journal.slice(0, index), execution, name), request, isCalm }
     if (!isCall(entry)) return listViolated(subject, rulesOfReport(entry, context))
     const owner = owners.get(entry.key) ?? subject

@@ -97,6 +97,7 @@ const rulesOfTerminate = ({ before, refusal, unsettled }: Outcome, own: Journal)
   return {
     "is accepted where give-up applies": mayGiveUp,
     "is accepted without a problem or an unsafe interrupt": !isRepeated && (!hasReason || hasEnded(before)),
+    "has not ended the execution": isRepeated && !hasEnded(before) && before.status !== "running",
     "returns other requests when it is repeated": isRepeated &&
       !isDeepStrictEqual(unsettled.requests, before.unsettled?.requests)
   }

@@ -113,7 +113,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "tools/admin/workflows/repairs.ts",
     text: "{ isTerminated: true, interrupt:",
     replacement: "{ interrupt:",
-    violation: /after it was given up or terminated|is refused when it is repeated/
+    violation: /has not ended the execution|is refused when it is repeated/
   },
   {
     name: "resume repeats an expired compensation without force",
