@@ -14,11 +14,19 @@ const [PAUSE, LIST_SUSPENDED, LIST_RUNNING, LIST_STOPPED, GET, RESUME] = command
   "Correct a wrong result with a patch"
 ) as [string, string, string, string, string, string]
 
+type Cli = ReturnType<typeof makeStore>["cli"]
+
+/** The definitions of the page's listings have no types here. `get` shows an order. */
+type World = Record<string, any> & { readonly get: Cli }
+
 /** Starts with the orders "a" and "b", which have recorded the wrong price and wait for their approvals. */
 const scenario = (
   title: string,
   source: string,
-  steps: (world: any, cli: ReturnType<typeof makeStore>["cli"]) => Generator<Effect.Effect<any, unknown, any>, void>
+  steps: (
+    world: World,
+    cli: Cli
+  ) => Generator<Effect.Effect<any, unknown, any>, void, any>
 ) =>
   it.live(title, () => {
     const { cli, layer } = makeStore()
@@ -64,7 +72,7 @@ scenario("the patch charges the right price, and accepts no approval of the old 
   yield* Order.execute({ orderId: "c" })
   assert.deepStrictEqual(charges(), ["charged 100"])
 
-  yield* Effect.forEach(shop.tokens, approve)
+  for (const token of shop.tokens) yield* approve(token)
   yield* untilTrue(() => charges().length === 3)
   assert.deepStrictEqual(charges(), ["charged 100", "charged 100", "charged 100"])
 })
