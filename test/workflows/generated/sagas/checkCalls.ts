@@ -52,8 +52,9 @@ const rulesOfSend = (call: Call, { before, isCalm }: Context): Rules => ({
   "was sent again after NoAnswer, without force": has(since(before, "force"), "noAnswer"),
   "was sent again after a final refusal": has(since(before, "force", "retry"), "refusal") ||
     (isCalm && hasFinalRefusal(before)),
-  "was sent again after a refused repetition": isCalm && openSends(before).length > 1 &&
-    isRefused(openSends(before).at(-1)!),
+  // The end of a process and an unsafe interrupt can each lose the record of a refusal.
+  "was sent again after a refused repetition": !has(before, "unsafe") &&
+    openSends(before).slice(1).some((send) => isRefused(send) && send.process === call.process),
   "was sent again after more than twelve hours": isTooLate(call, openSends(before))
 })
 

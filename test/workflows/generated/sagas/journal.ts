@@ -11,6 +11,8 @@ export interface Call {
   readonly name: string
   readonly key: string
   readonly answer: Answer
+  /** The number of the process that has made the call. */
+  readonly process: number
   readonly at: number
   millis?: number
   end?: "answered" | "failed" | "abandoned"

@@ -54,7 +54,7 @@ export const startWorkers = Effect.fnUntraced(function*(desk: Desk) {
   const context = yield* Effect.context<Backend.Backend | Tenant.Tenant | Scope.Scope>()
   const inBackground = (effect: Effect.Effect<unknown, never, Tenant.Tenant | Scope.Scope>) =>
     Effect.sync(() => void Effect.runForkWith(context)(Effect.forkIn(effect, scope)))
-  const state = { commit: 0, call: 0 }
+  const state = { commit: 0, call: 0, process: 0 }
   const isAt = (moment: Moment | undefined, after: Moment["after"]) =>
     moment?.after === after && moment.number === state[after]
   const script = makeScript(saga)
@@ -96,7 +96,7 @@ export const startWorkers = Effect.fnUntraced(function*(desk: Desk) {
       }
       stop = yield* startProcess(
         saga,
-        { provider, journal, nextAnswer, isFaulty, isDead: () => isDead, onCall },
+        { process: ++state.process, provider, journal, nextAnswer, isFaulty, isDead: () => isDead, onCall },
         onCommit
       )
       hasStarted = true

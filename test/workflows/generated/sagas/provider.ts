@@ -32,7 +32,7 @@ export interface Line {
   readonly at: number
 }
 
-type Request = Pick<Call, "execution" | "name" | "key" | "answer">
+export type Request = Pick<Call, "execution" | "name" | "key" | "answer" | "process">
 
 export const makeProvider = (journal: Journal) =>
   Effect.map(Effect.scope, (scope) => {

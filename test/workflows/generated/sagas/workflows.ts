@@ -16,7 +16,7 @@ import {
   type Saga,
   type Take
 } from "./program.ts"
-import { type Answer, Declined, MESSAGES, type Provider } from "./provider.ts"
+import { type Answer, Declined, MESSAGES, type Provider, type Request as ProviderRequest } from "./provider.ts"
 
 const error = Schema.Literals(["declined", "no answer"])
 const schemas = { success: Schema.Array(Schema.NonEmptyString), error }
@@ -30,6 +30,7 @@ export const workflowOf = (execution: string) => execution.includes("/") ? Child
 
 /** What a process sees of the world. Labels are those of `Order["answers"]`. */
 export class World extends Context.Service<World, {
+  readonly process: number
   readonly provider: Provider
   readonly journal: Journal
   readonly nextAnswer: (execution: string, label: string) => Answer
@@ -50,12 +51,12 @@ export const PLAIN_TIMEOUT_MILLIS = 2_000
 const callProvider = <A, E>(
   kind: Call["kind"],
   request: Pick<Call, "execution" | "name" | "key">,
-  call: (provider: Provider, request: Pick<Call, "execution" | "name" | "key" | "answer">) => Effect.Effect<A, E>
+  call: (provider: Provider, request: ProviderRequest) => Effect.Effect<A, E>
 ) =>
-  World.use(({ isDead, nextAnswer, onCall, provider }) => {
+  World.use(({ isDead, nextAnswer, onCall, process, provider }) => {
     if (isDead()) return Effect.never
     const answer = nextAnswer(request.execution, `${kind} ${request.name}`)
-    return Effect.andThen(onCall, call(provider, { ...request, answer }))
+    return Effect.andThen(onCall, call(provider, { ...request, answer, process }))
   })
 
 const report = (entry: Report | Action) =>
