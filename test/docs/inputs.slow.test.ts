@@ -114,8 +114,8 @@ scenario("the migrated cart counts items that have the names of an object's inhe
   yield* Layer.build(carts.Host)
   const cart = yield* clientOf(carts.Cart, ["ada"])
   yield* addAll(cart)
-  const { quantities } = (yield* send(cart.state)) as { quantities: object }
-  assert.sameDeepMembers(Object.entries(quantities), INHERITED_NAMES.map((item) => [item, 2]))
+  const { quantities } = (yield* send(cart.state)) as { quantities: Record<string, number> }
+  assert.sameDeepMembers(Object.entries(quantities), INHERITED_NAMES.map((item): [string, number] => [item, 2]))
 })
 
 scenario("the cluster's tally counts publishers that have the names of an object's inherited properties", function*() {
@@ -137,7 +137,10 @@ const accounts = await load(
 for (const [where, count] of [["within a batch", 2], ["in a later batch", 600]] as const) {
   scenario(`the import of accounts refuses a name that is repeated ${where}, and imports nothing`, function*() {
     const rows = Array.makeBy(count, (index) => ({ name: `user ${index % (count - 1)}`, amount: 5 }))
-    assert.include(yield* Effect.flip(send(accounts.importAccounts(rows))), { _tag: "RepeatedName", account: "user 0" })
+    assert.include<object>(yield* Effect.flip(send(accounts.importAccounts(rows))), {
+      _tag: "RepeatedName",
+      account: "user 0"
+    })
     assert.isUndefined(yield* send((yield* clientOf(accounts.Account, ["user 0"])).state))
   })
 }
