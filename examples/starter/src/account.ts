@@ -27,6 +27,7 @@ export class Account extends DgenServer.Service<Account>()("Account", {
     })
   },
   maxQueueLength: 1_000,
+  // Keeps the latest messages for the dashboard. That adds writes, so leave it out for frequent updates.
   history: 20
 }) {}
 
