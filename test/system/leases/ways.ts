@@ -1,6 +1,6 @@
 /** What the ways of starting long work have in common. */
 import { Effect, Layer, type Scope } from "effect"
-import type { Tenant } from "effect-dgen"
+import type { Backend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import type { PersistedQueue } from "effect/persistence"
 import type { WorkflowEngine } from "effect/workflow"
@@ -20,7 +20,7 @@ export interface Way {
   /** Runs in both processes. */
   readonly workers: (piece: Piece) => Layer.Layer<never, unknown, Services>
   /** Runs in one of them. */
-  readonly start: Effect.Effect<unknown, unknown, Services | Scope.Scope>
+  readonly start: Effect.Effect<unknown, unknown, Services | Backend.Backend | Scope.Scope>
 }
 
 /** Runs an effect for all numbers at once. */
