@@ -27,10 +27,13 @@ export class Warehouse extends Context.Service<Warehouse, {
 const Shipments = Jobs.make("shipments", { data: Schema.String })
 
 export const ShipmentWorker = Shipments.layerWorker(({ attempt, data: orderId }) =>
-  Effect.tapError(Warehouse.use(({ ship }) => ship(orderId)), ({ message }) => {
-    if (attempt < ALERT_FROM_ATTEMPT) return Effect.void
-    return alert(`ship ${orderId}`, `The order ${orderId} is paid, but cannot be shipped: ${message}`)
-  })
+  Warehouse.use(({ ship }) => ship(orderId)).pipe(
+    Effect.timeout("30 seconds"),
+    Effect.tapError(({ message }) => {
+      if (attempt < ALERT_FROM_ATTEMPT) return Effect.void
+      return alert(`ship ${orderId}`, `The order ${orderId} is paid, but cannot be shipped: ${message}`)
+    })
+  )
 )
 
 export class IdTaken extends Schema.TaggedError<IdTaken>()("IdTaken", {}) {}

@@ -28,7 +28,7 @@ const settle = Effect.fnUntraced(function*(job: Jobs.Job<typeof Settlement.Type>
   const { id, keep } = job.data
   const { status } = yield* callStripe((stripe) => stripe.paymentIntents.retrieve(id))
   if (status === "processing") {
-    // A bank debit takes days. Until it has succeeded or failed, it can be neither cancelled nor refunded.
+    // A bank debit takes days. Until it has succeeded or failed, it cannot be refunded, and rarely be cancelled.
     const scheduledAt = DateTime.add(yield* DateTime.now, { hours: 1 })
     yield* Tenant.transact(Settlements.resubmitJob(job, { scheduledAt }))
   } else if (keep) {
@@ -44,8 +44,8 @@ const settle = Effect.fnUntraced(function*(job: Jobs.Job<typeof Settlement.Type>
 })
 
 /**
- * Run this worker beside that of your workflow. A job goes on after its alert. So it also refunds a disputed payment
- * once you have won the dispute, although Stripe refuses that refund until then.
+ * Run this worker beside that of your workflow. A job goes on after its alert, because the cause may pass. For
+ * example, Stripe refuses to refund a disputed payment, but you still owe that refund if you win the dispute.
  */
 export const SettlementWorker = Settlements.layerWorker((job) =>
   Effect.tapError(settle(job), ({ message }) => {
