@@ -311,12 +311,11 @@ workflowSuite("interrupts", (test) => {
       yield* first.stop
       const old = yield* startProcess(Old.toLayer(() => Effect.void))
       yield* Effect.andThen(interrupt(id), interrupt(other, true))
-      yield* untilStatus(other, "interrupted")
-      yield* until(Tenant.transact(Admin.workflows.get("Flow", id)), ({ problem, result }) => !!(problem ?? result))
+      yield* Effect.forEach([id, other], (id) => untilStatus(id, "stopped"))
       yield* old.stop
       yield* startProcess(current)
-      yield* untilStatus(id, "interrupted")
-      assert.deepStrictEqual(log, ["charge", "charge", "undo charge"])
+      yield* Effect.forEach([id, other], (id) => untilStatus(id, "interrupted"))
+      assert.deepStrictEqual(log, ["charge", "charge", "undo charge", "undo charge"])
     })
   )
 

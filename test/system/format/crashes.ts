@@ -108,7 +108,7 @@ const charge = DgenWorkflow.compensable({
   name: "charge",
   send: () => Effect.void,
   find: () => Effect.succeedNone,
-  compensate: () => Effect.fail(new Jobs.PermanentFailure({ cause: "closed" }))
+  compensate: () => Effect.fail("closed")
 })
 
 export const saleWorker = Sale.toLayer(() => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))).pipe(

@@ -98,7 +98,7 @@ for (const [operation, sale] of [["workflows.giveUp", "dead"], ["workflows.termi
         return { status: response.status, text: yield* Effect.promise(() => response.text()) }
       })
       const unsettled = Effect.map(Tenant.transact(Admin.workflows.get("Sale", ids[sale])), (row) => row.unsettled)
-      assert.strictEqual((yield* post("workflows.interrupt", ids[sale])).status, 403)
+      assert.strictEqual((yield* post("workflows.interrupt", ids[sale])).status, 401)
       assert.isUndefined(yield* unsettled)
       assert.strictEqual((yield* post(operation, sale === "dead" ? ids.hanging : ids.dead)).status, 409)
       const { text } = yield* post(operation, ids[sale])
