@@ -977,7 +977,7 @@ export const compensable = runCompensable as <
  * @category patches
  */
 export const patched = (name: string): Effect.Effect<boolean, never, WorkflowInstance> =>
-  withPatches("patched", name, (patches) => patches.ask(name))
+  withPatches("patched", name, (patches) => patches.isPatched(name))
 
 /**
  * Takes the place of `patched(name)` when you delete the old code.
@@ -993,4 +993,4 @@ export const patched = (name: string): Effect.Effect<boolean, never, WorkflowIns
  * @category patches
  */
 export const deprecatePatch = (name: string): Effect.Effect<void, never, WorkflowInstance> =>
-  withPatches("deprecatePatch", name, (patches) => patches.retire(name))
+  withPatches("deprecatePatch", name, (patches) => patches.deprecate(name))

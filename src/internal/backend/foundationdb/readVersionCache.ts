@@ -1,15 +1,16 @@
 /**
- * Caches the version of the backend layer's newest commit. A transaction that writes without having read from the
- * cluster uses it as its read version, which saves a round trip. The cluster checks that transaction's read conflicts
- * against all commits since the cached version.
+ * Saves FoundationDB transactions a round trip. Each needs a _read version_, the point in time of its snapshot, and
+ * normally asks the cluster for one. A transaction that writes without having read from the cluster uses the version
+ * of this backend layer's newest commit instead. That is safe although the version is old: the cluster checks the
+ * transaction's read conflicts against all commits since then.
  *
  * Owner: the backend layer's session.
  *
- * 1. The cached version is at least the version of every commit that the backend layer has acknowledged, and
- *    every tenant that it has opened has been created by that version.
- * 2. The data at the cached version can differ from the data that this backend layer wrote. FoundationDB gives one
- *    version to a whole batch of commits, so another client's commit may follow this backend layer's commit and have
- *    the same version.
+ * 1. The cached version is at least that of every commit that the backend layer has acknowledged, so a transaction
+ *    never runs before one of those. Every tenant that the layer has opened exists at that version, because it would
+ *    otherwise seem to have been removed.
+ * 2. A caller must not assume that the data at the cached version is what this backend layer wrote. FoundationDB gives
+ *    one version to a whole batch of commits, so another client's later commit can have the same version.
  * 3. An overloaded or locked cluster throttles clients by withholding read versions. The cache is therefore valid only
  *    for `READ_VERSION_TTL_MILLIS` after a commit that got its read version from the cluster, and a failed commit
  *    invalidates it.
@@ -29,7 +30,7 @@ export class ReadVersionCache {
     return performance.now() - this.#refreshedAtMillis <= READ_VERSION_TTL_MILLIS ? this.#version : undefined
   }
 
-  /** Raises the cached version to a read version, or to the version of a versionstamp. */
+  /** Raises the cached version to a read version, or to that of a commit's versionstamp. It does not delay expiry. */
   advance(versionOrStamp: Uint8Array): void {
     const version = versionOrStamp.subarray(0, VERSION_BYTES)
     if (Buffer.compare(version, this.#version) > 0) this.#version = Buffer.from(version)

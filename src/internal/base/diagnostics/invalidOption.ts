@@ -38,5 +38,8 @@ export class InvalidOption extends Schema.TaggedError<InvalidOption>("effect-dge
   }
 }
 
-/** The `InvalidOption` for a valid name whose object does not allow the operation. The audit trail keeps such a name. */
+/**
+ * The `InvalidOption` for an operation that an existing object does not allow, such as requeuing a damaged durable
+ * action. The audit trail omits other rejected input, which may be a misplaced secret, but keeps the input of this one.
+ */
 export class RefusedByTarget extends InvalidOption {}

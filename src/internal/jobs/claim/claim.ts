@@ -1,24 +1,21 @@
 /**
- * Claims due jobs of one type, which makes them running and leases them to a worker or to the caller of `accept`. It
+ * Claims due jobs of one type: it makes them running, and leases them to a worker or to the caller of `accept`. It
  * reads whether the type is paused and how many jobs its limits allow, lets a scan (`scan.ts`) start that many, and
  * tells the caller what to wait for before it tries again.
  *
- * Each concurrency key has its own queue, which a claim finds through a stored _marker_. A key whose jobs are delayed,
- * or that is at a limit, loses its marker, and a later claim _restores_ it when the time has come
- * (`storage/readyKeys.ts`).
- *
- * A wake-up must not be lost: a claim finds no job, a producer commits one, and only then does the caller begin to
- * wait. Invariant 2 ends that wait at once. It uses _watch keys_: store keys that are written only to wake those who
- * wait on them.
+ * Each concurrency key has its own queue. So that a claim need not read them all, a queue that may have a due job has a
+ * stored _marker_. A key whose jobs are delayed, or that is at a limit, loses its marker, and a later claim _restores_
+ * the marker when the time has come (`storage/readyKeys.ts`).
  *
  * Owner: the calling fiber owns its transaction and its reservations, and clears the reservations on every exit path.
  *
  * 1. A claim _reserves_ its candidates in memory, and the other fibers of the process skip them. After a conflict with
  *    another process, a claim starts at a random concurrency key, and at a random one of the first batches of each
  *    queue, so that the processes choose different jobs.
- * 2. A caller that finds no job does not poll. It waits until the "pending" watch key differs from the value read in
- *    the same transaction as the queues, or until the wall clock reaches the next due time, even if the clock is
- *    adjusted. At `maxRunning`, it waits for the "changed" watch key instead. The end of every run changes that key,
+ * 2. A caller that finds no job does not poll. It waits until the "pending" key, which producers write, differs from
+ *    the value read in the same transaction as the queues. A job that commits just before the wait begins therefore
+ *    ends it at once. The wait also ends when the wall clock reaches the next due time, even if the clock is adjusted.
+ *    At `maxRunning`, the caller waits for the "changed" key instead. That key changes whenever a job stops running,
  *    even in a process that does not know the limit.
  * 3. One claim restores a limited number of markers. If more are due (`hasDueMarkers`), further claims restore them
  *    even while the worker has no room for a job. Otherwise, a key's delayed job would go unseen until enough jobs of
@@ -59,7 +56,7 @@ export interface ClaimResult {
   readonly hasMore: boolean
   /** Whether the type or any concurrency key may have a limit, even a key that this scan has not visited. */
   readonly mayBeLimited: boolean
-  /** Whether the scan stopped at a job that must not be prefetched. */
+  /** Whether the scan stopped at a job that must not be claimed before a handler is free to run it. */
   readonly needsFreeHandler: boolean
   /** A count that grows when other processes claim jobs. It is `undefined` without `countsRemoteClaims`. */
   readonly remoteClaims: number | undefined
@@ -75,7 +72,7 @@ export type ScanEnd = Pick<ClaimResult, "nextDueAt" | "observed" | "watch">
  * Returns whether to read the counter of all claimed jobs. It shows whether other processes claim too, and so whether a
  * conflict was with another worker or only with a producer.
  */
-const needsTotal = ({ claims }: JobTypeRuntime, request: ClaimRequest): boolean =>
+const needsClaimedCount = ({ claims }: JobTypeRuntime, request: ClaimRequest): boolean =>
   request.countsRemoteClaims === true || claims.hasLost || claims.remoteClaims === undefined
 
 /**
@@ -85,12 +82,12 @@ const needsTotal = ({ claims }: JobTypeRuntime, request: ClaimRequest): boolean 
 const firstQueueReads = (runtime: JobTypeRuntime, limit: number): ReadonlyArray<RangeRead> => {
   const { claims: { recentPositions }, keys } = runtime
   const [immediate, scheduled] = firstReads(keys, undefined, firstPageRows(runtime, limit))
-  const ofKeys = ReadyKeys.firstRead(keys, 2 * VISITS)
+  const markers = ReadyKeys.firstRead(keys, 2 * VISITS)
   // The markers directly precede the immediate jobs, so a type without concurrency keys learns that it has none without
   // a further read.
-  if (recentPositions.length === 0) return [{ ...immediate!, begin: ofKeys.begin }, scheduled!]
-  const afterPosition = (position: Uint8Array) => ({ ...ofKeys, begin: Bytes.keyAfter(position), limit: VISITS + 1 })
-  return [immediate!, scheduled!, ofKeys, ...recentPositions.map(afterPosition)]
+  if (recentPositions.length === 0) return [{ ...immediate!, begin: markers.begin }, scheduled!]
+  const afterPosition = (position: Uint8Array) => ({ ...markers, begin: Bytes.keyAfter(position), limit: VISITS + 1 })
+  return [immediate!, scheduled!, markers, ...recentPositions.map(afterPosition)]
 }
 
 /**
@@ -105,9 +102,9 @@ export const prefetchClaim = (
   jobScope.tx.prefetch(() => {
     const { keys, tx } = jobScope
     const watchKeys = tx.keyspace.backend.signals === undefined ? [keys.pendingWatchKey] : []
-    const totalKeys = needsTotal(runtime, request) ? [keys.transition("pending", "running")] : []
+    const claimedCountKeys = needsClaimedCount(runtime, request) ? [keys.transition("pending", "running")] : []
     const queueReads = request.limit === 0 ? [] : firstQueueReads(runtime, request.limit)
-    return [Settings.keyOf(jobScope), ...watchKeys, ...totalKeys, ...queueReads]
+    return [Settings.keyOf(jobScope), ...watchKeys, ...claimedCountKeys, ...queueReads]
   })
 
 /**
@@ -128,10 +125,12 @@ const readTypeLimits = (
 /**
  * Restores the markers whose time has come, and returns the time at which the next one does.
  *
- * Ending a hold that another version of the application has made wakes the workers of both versions. If this claim then
- * neither starts the key's job nor holds the key, the other version holds it again, and the two repeat that in a busy loop.
- * So a claim without room for a job ends no such hold. Other obstacles, such as undecodable data, show only in the scan.
- * A process that has ended such holds therefore waits before it ends more, unless it has started a job since.
+ * A key at a limit has a _hold_, which keeps its markers away. A hold is _foreign_ if a version of the application with
+ * other limits has made it. Ending such a hold wakes the workers of both versions. If this claim then neither starts
+ * the key's job nor holds the key, the other version holds it again, and the two repeat that in a busy loop.
+ *
+ * So a claim without room for a job ends no foreign hold. Other obstacles, such as undecodable data, show only in the
+ * scan. A process that has ended foreign holds therefore waits before it ends more, unless it has started a job since.
  */
 const restoreMarkers = (jobScope: JobScope, { claims }: JobTypeRuntime, request: ClaimRequest, hasRoom: boolean) => {
   const { onCommit, timeMillis } = jobScope.tx
@@ -162,13 +161,14 @@ export const claimJobs = Effect.fnUntraced(function*(
   const pageRows = firstPageRows(runtime, request.limit)
   // The wake-ups that follow this call are not missed, so it precedes all reads.
   const observe = runtime.pendingWatch.beginRead(Settings.keyOf(jobScope))
+  // These reads only fill the attempt's cache, so that the reads below share one round trip.
   yield* allReads([prefetchClaim(jobScope, runtime, request), readTypeLimits(jobScope, runtime, model)])
   const [settings, observed, isOpen] = yield* allReads([
     Settings.read(jobScope),
     observe(tx),
     runtime.tenant.gate.isOpenIn(tx)
   ])
-  if (needsTotal(runtime, request)) {
+  if (needsClaimedCount(runtime, request)) {
     const total = yield* tx.get(keys.transition("pending", "running"), "snapshot")
     claims.recordTotal(Counters.decode(total))
   }
@@ -193,23 +193,33 @@ export const claimJobs = Effect.fnUntraced(function*(
   if (isPaused) return empty
   const { hasDueMarkers } = claims
   if (wanted <= 0 && !hasDueMarkers) return { ...empty, hasMore: request.limit > 0 }
-  const [running, changed, typeLog] = yield* readTypeLimits(jobScope, runtime, settings)
+  const [running, observedChange, recentStarts] = yield* readTypeLimits(jobScope, runtime, settings)
   if (hasDueMarkers && (wanted <= 0 || running >= maxRunning)) {
     return yield* Effect.as(restoreMarkers(jobScope, runtime, request, false), { ...empty, hasMore: true })
   }
-  if (running >= maxRunning) return { ...empty, watch: runtime.changedWatch, observed: changed! }
+  if (running >= maxRunning) return { ...empty, watch: runtime.changedWatch, observed: observedChange! }
   // Two concurrent claims could otherwise both take the last free place.
   if (maxRunning < Infinity) tx.addReadConflict(Bytes.singleKeyRange(keys.transition("pending", "running")))
 
   const hasKeys = yield* ReadyKeys.hasKeys(jobScope)
   const [nextMarkerAt] = yield* allReads([
     hasKeys || hasDueMarkers
-      ? restoreMarkers(jobScope, runtime, request, typeLog?.room !== 0)
+      ? restoreMarkers(jobScope, runtime, request, recentStarts?.room !== 0)
       : Effect.succeed(Infinity),
     unkeyed.cursor.fill(pageRows)
   ])
   const random = yield* Random.Random
-  const scan = new Scan({ jobScope, runtime, request, attempt, random, unkeyed, typeLog, hasKeys, hasKeyLimits })
+  const scan = new Scan({
+    jobScope,
+    runtime,
+    request,
+    attempt,
+    random,
+    unkeyed,
+    typeLog: recentStarts,
+    hasKeys,
+    hasKeyLimits
+  })
   const jobs = yield* scan.run(tx.pageSize(Math.min(wanted, maxRunning - running)))
   if (jobs.length > 0) {
     tx.onCommit.push(() => claims.recordClaim(jobs.length, jobs.at(-1)!.row, attempt.conflicts === 0))
@@ -230,28 +240,28 @@ const clearReservations = (runtime: JobTypeRuntime, attempt: ClaimAttempt | unde
   if (!wereClaimed) runtime.pendingWatch.wakeAll()
 }
 
-/** Runs a transaction whose `body` claims jobs. `lost` is the previous attempt, if it has conflicted. */
+/** Runs a transaction whose `body` claims jobs. `conflicted` is the previous attempt, if it has had a conflict. */
 export const transactClaim = <A>(
   runtime: JobTypeRuntime,
-  body: (tx: Attempt, attempt: ClaimAttempt, lost: ClaimAttempt | undefined) => Effect.Effect<A>,
+  body: (tx: Attempt, attempt: ClaimAttempt, conflicted: ClaimAttempt | undefined) => Effect.Effect<A>,
   onPreCommitted: (value: A) => void = () => {}
 ): Effect.Effect<A, BackendError> =>
   Effect.suspend(() => {
     let attempt: ClaimAttempt | undefined
-    let lost: ClaimAttempt | undefined
+    let conflicted: ClaimAttempt | undefined
     let conflicts = 0
     const run = Effect.flatMap(CurrentAttempt, (tx) => {
       // A retry may claim other jobs or none, so other fibers must look at the reserved jobs again.
       clearReservations(runtime, attempt, false)
       attempt = { conflicts, reservedKeys: [], removals: 0, hasHeld: false }
-      return body(tx, attempt, lost)
+      return body(tx, attempt, conflicted)
     })
     const onRetry = (error: BackendError) => {
-      lost = error.reason._tag === "Conflict" ? attempt : undefined
-      if (lost === undefined) return
+      conflicted = error.reason._tag === "Conflict" ? attempt : undefined
+      if (conflicted === undefined) return
       conflicts++
-      runtime.claims.hasLost ||= lost.reservedKeys.length > 0
-      if (lost.removals > 0) runtime.claims.recordLostRemovals()
+      runtime.claims.hasLost ||= conflicted.reservedKeys.length > 0
+      if (conflicted.removals > 0) runtime.claims.recordLostRemovals()
     }
     return Effect.onExit(
       transact(runtime.tenant, run, { onPreCommitted, onRetry }),

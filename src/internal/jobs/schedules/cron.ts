@@ -1,21 +1,22 @@
 /**
- * Runs a schedule, which adds a job at each occurrence of a cron expression.
+ * Runs a schedule, which adds a job at each occurrence of a cron expression. Any number of processes can run the same
+ * schedule, and all of them can be down for a while. An occurrence must still get at most one job.
  *
- * The row also has a _heartbeat_, the time at which a process last wrote it. If that is older than `catchUpWindow`, the
- * schedule _restarts_: it continues from now, and skips what it has missed. A _requested run_ is a job that an
- * operator has asked for, either for now or for a past occurrence (a _backfill_). A schedule's `identity` stands for its
- * expression and time zone. During a deploy, processes with different expressions share the row, and `displaced` keeps the
- * progress of those that did not write it last.
+ * The processes therefore share one row. Its _watermark_ is the time up to which all occurrences are handled. Each
+ * iteration adds the jobs from the watermark until now, moves the watermark, and sleeps until the next occurrence.
  *
- * Owner: one fiber per layer. Any number of processes can run the same schedule. The schedule's row stores the
- * watermark, the time up to which all occurrences are handled.
+ * A process also writes the row periodically, as a _heartbeat_. If none has done so for `catchUpWindow`, the schedule
+ * _restarts_: it continues from now, and skips what it has missed. `watermark.ts` decides that, and also deals with a
+ * deploy in which processes have different expressions.
+ *
+ * Owner: one fiber per layer.
  *
  * 1. The transaction that adds the jobs also reads and writes the row, so each occurrence is handled at most once
  *    across all processes.
  * 2. An occurrence is missed if it was not handled before the next occurrence or within a minute. The `missed` option
  *    decides whether it gets a job, unless the schedule restarts (`watermark.ts`).
  * 3. With `overlap: "skip"`, no job is added until the previous job has ended, as well as any older job of the schedule
- *    that was requeued. An occurrence in that time gets no job, and a requested run waits in the row.
+ *    that was requeued. An occurrence in that time gets no job. A run that an operator has requested waits in the row.
  * 4. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
  *    occurrences are not affected.
  * 5. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
@@ -93,7 +94,7 @@ const RUN_AGAIN_FRACTION = 0.6
  * The factor by which the delay of invariant 6 grows when another process has handled an occurrence first. Occurrences
  * can be rare, so it is large enough to reach the longest delay at once on a remote store.
  */
-const LOSS_FACTOR = 250
+const LOST_RACE_DELAY_FACTOR = 250
 
 /** The state that a schedule's fiber carries from one iteration to the next. */
 interface SchedulerState extends LocalProgress {
@@ -102,7 +103,7 @@ interface SchedulerState extends LocalProgress {
    * so the next iteration does not apply it again.
    */
   readonly isCatchingUp: boolean
-  /** The epoch of the last iteration, or `undefined` if that iteration found the schedule removed. */
+  /** The store's epoch (invariant 5) in the last iteration, or `undefined` if that found the schedule removed. */
   readonly epoch: number | undefined
 }
 
@@ -130,7 +131,7 @@ interface DueOccurrences {
   readonly warning?: string
 }
 
-/** Selects the occurrences to run and computes the new watermark. */
+/** Selects the occurrences to run after the time `from`, and computes the new watermark. */
 const selectOccurrences = Effect.fnUntraced(function*(
   jobScope: JobScope,
   schedule: CronSchedule,
@@ -175,7 +176,7 @@ const isUnfinished = (jobScope: JobScope, { name }: CronSchedule, millis: number
     ? Effect.succeed(false)
     : Effect.map(tryLoad(jobScope, [name, millis]), (job) => typeof job === "object" && !hasEnded(job.state))
 
-/** Adds the jobs of the requested runs and those of `occurrences`. Returns the row's new fields, and what to log. */
+/** Adds the jobs of `occurrences`, and those that an operator has requested. Returns new fields, and what to log. */
 const addJobs = Effect.fnUntraced(
   function*(jobScope: JobScope, schedule: CronSchedule, row: Row | undefined, occurrences: ReadonlyArray<number>) {
     const errors: Array<Effect.Effect<void>> = []
@@ -207,10 +208,11 @@ const addJobs = Effect.fnUntraced(
     const addRequested = Effect.gen(function*() {
       while (requestedRuns.length > 0 && !(yield* wouldOverlap)) yield* addOrLog(requestedRuns.shift()!)
     })
-    // A backfill can wait, so with `overlap: "skip"` it must not take the place of an occurrence that is due.
+    // A request for a past occurrence can wait, so with `overlap: "skip"` it must not take the place of a due one.
     const defersRequests = schedule.overlap === "skip" && occurrences.length > 0 &&
       requestedRuns.some((millis) => isOccurrence(schedule.recurrence, millis))
     if (!defersRequests) yield* addRequested
+    // During a deploy, a process with another expression may have added the job of an occurrence that both have.
     const isHandled = row && makeIsHandled(schedule, row, jobScope.tx.timeMillis)
     for (const occurrence of occurrences) {
       if (yield* wouldOverlap) break
@@ -262,6 +264,7 @@ const runIteration = Effect.fnUntraced(function*(
   const { errors, fields } = yield* addJobs(jobScope, schedule, row, due.occurrences)
   const updated: Row = {
     ...fields,
+    // `identity` stands for the expression and the time zone.
     identity: schedule.identity,
     expression: schedule.source.cron,
     timeZone: schedule.source.timeZone,
@@ -270,6 +273,7 @@ const runIteration = Effect.fnUntraced(function*(
     heartbeatMillis: now,
     isPaused,
     sinceMillis: runningSince(schedule, row, from),
+    // Keeps the progress of the other expressions that have written the row, so that they can continue.
     displaced: row && displacedBy(schedule, row, from),
     windowMillis: Math.min(effectiveCatchUpWindow(schedule, due), Number.MAX_SAFE_INTEGER),
     missed: schedule.missed,
@@ -325,7 +329,7 @@ const needsWrite = (
 }
 
 /** A committed iteration, and the watches that start the next one, each with the value that the iteration has seen. */
-interface Committed extends IterationResult {
+interface CommittedIteration extends IterationResult {
   readonly watches: ReadonlyArray<readonly [SharedWatch, ObservedValue]>
 }
 
@@ -338,7 +342,7 @@ const transactIteration = (
   const { changedWatch, keys, schedulesWatch, tenant } = runtime
   const observeSchedules = schedulesWatch.beginRead()
   const observeJobs = changedWatch.beginRead()
-  const body = withAttempt(Effect.fnUntraced(function*(tx): Effect.fn.Return<Committed> {
+  const body = withAttempt(Effect.fnUntraced(function*(tx): Effect.fn.Return<CommittedIteration> {
     const [observed] = yield* allReads([
       observeSchedules(tx),
       tx.prefetch(() => [Schedules.of(keys).pack([schedule.name])])
@@ -357,10 +361,10 @@ const transactIteration = (
 const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSchedule) => {
   const label = labelOf(model, schedule)
   let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false, epoch: undefined }
-  let last: Committed | undefined
+  let last: CommittedIteration | undefined
   const backoff = new ClaimBackoff(runtime.tenant)
   const step = Effect.suspend(() => transactIteration(runtime, model, schedule, state))
-  const waitForWork = ({ isCatchingUp, wakeAtMillis, watches }: Committed) => {
+  const waitForWork = ({ isCatchingUp, wakeAtMillis, watches }: CommittedIteration) => {
     if (isCatchingUp) return Effect.void
     const changes = watches.map(([watch, observed]) => watch.awaitChange(observed))
     // No notification says that another process has recreated a removed schedule.
@@ -370,25 +374,26 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
   const iteration = Effect.flatMap(Effect.timed(step), ([duration, result]) => {
     state = result
     last = result
-    if (result.handledBy === "other") backoff.recordLoss(Duration.toMillis(duration), LOSS_FACTOR)
+    if (result.handledBy === "other") backoff.recordLoss(Duration.toMillis(duration), LOST_RACE_DELAY_FACTOR)
     backoff.recordScan(result.handledBy === "self" ? 1 : 0)
     return Effect.andThen(Effect.all(result.logEntries), waitForWork(result))
   })
+  // Tests and `Tenant.runUntilIdle` ask whether the schedule has work now (`idleCheck`), and when it will (`dueCheck`).
   const isDue = Effect.gen(function*() {
     const now = yield* Clock.currentTimeMillis
     if (last === undefined || last.isCatchingUp || last.wakeAtMillis <= now) return true
     const unchanged = yield* Effect.forEach(last.watches, ([watch, observed]) => watch.isUnchanged(observed))
     return unchanged.includes(false)
   })
-  const check = Effect.map(isDue, (hasWork) => hasWork ? [`${label} is due`] : [])
+  const idleCheck = Effect.map(isDue, (hasWork) => hasWork ? [`${label} is due`] : [])
   // The gate is closed while the tenant has stopped work, as when an operator has paused it.
   const loop = backgroundLoop({ component: "jobs", name: label }, runtime.tenant.gate.whenOpen(iteration))
   // The timers of a frozen process can stand still, so the loop may be sleeping past an occurrence.
-  const wake = Effect.map(Clock.currentTimeMillis, (now) => {
+  const wakeIfOverslept = Effect.map(Clock.currentTimeMillis, (now) => {
     if ((last?.wakeAtMillis ?? Infinity) <= now) runtime.schedulesWatch.wakeAll()
   })
-  const due = dueUnlessBusy(Effect.andThen(wake, check), () => last?.dueMillis ?? Infinity)
-  return Effect.andThen(addIdleCheck(runtime.tenant, check, due), forkScopedClean(loop))
+  const dueCheck = dueUnlessBusy(Effect.andThen(wakeIfOverslept, idleCheck), () => last?.dueMillis ?? Infinity)
+  return Effect.andThen(addIdleCheck(runtime.tenant, idleCheck, dueCheck), forkScopedClean(loop))
 }
 
 export const layerCron = (

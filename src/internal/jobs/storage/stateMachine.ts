@@ -1,24 +1,20 @@
 /**
- * The state transitions of a job, which workers, the public operations and the expiry of leases share. Each runs within
- * a transaction. An operation that fails has written nothing, so the transaction can continue.
+ * The changes of a job's state. Workers, the public operations and the expiry of leases all use these functions, so
+ * that the job's row, its indexes and the jobs that depend on it always change together. Each function runs within a
+ * transaction. One that fails has written nothing, so the transaction can continue.
  *
- * `start` makes a pending job running, and `finish` makes it finished. `failAttempt` and `expire` make it pending again
- * or dead, and `release` makes it pending without counting the attempt.
+ * ```text
+ * pending ──start──▶ running ──finish──▶ finished
+ *    ▲                  ├──failAttempt, expire (last attempt)──▶ dead
+ *    └──────────────────┘ failAttempt, expire (retried), release (attempt not counted)
+ * ```
  *
- * In this module, a _run_ is all attempts at one piece of work. They share an `identity`, which the handler sees as
- * `idempotencyKey`. `resubmit` asks for another run. Where leases and limits are concerned, a run ends whenever the job
- * stops running, even if it will be retried.
+ * `resubmit` and `requeue` make a finished or dead job pending again. A _run_ is all attempts at one piece of work.
+ * They share an `identity`, which the handler sees as `idempotencyKey`, so a new run needs a new identity.
  *
- * Three fields of the row give a pending job its place among those of its priority:
- *
- * - `lane` is the part of the queue in which it waits, such as `"new"` or `"retried"`. Lanes share a worker's capacity.
- * - `order` is a version of the store, which sorts the jobs that were due at once. Without it, `scheduledAt` does.
- * - `sequence` breaks ties among the jobs of one transaction.
- *
- * A job's _parents_ are the jobs in its `dependsOn`. With `failsWithParent`, a dead parent makes the job dead too. Its
- * _continuation_ (`onEnd`) is a message that tells a server of its end. `propagateOutcome` sends that message and
- * updates the jobs that depend on this one. `writeJobAndResumeKey` also unblocks the jobs with the same concurrency
- * key, if they were waiting for this one to stop running.
+ * A pending job waits in a `lane`, such as `"new"` or `"retried"`, so that retries do not hold up new jobs. Within a
+ * lane and a priority, jobs that were due at once are sorted by `order`, a version of the store, and the others by
+ * `scheduledAt`. `sequence` breaks ties within one transaction.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -127,7 +123,7 @@ export const renew = ({ keys, tx }: JobScope, id: Tuple.Element, { token }: Stor
   if (hasOwnLease(token)) leaseRecords(tx).renew(keys, ownLease(id), [id])
 }
 
-/** Returns whether a running job was resubmitted with data. Its old data is then not retried. */
+/** Returns whether a running job was resubmitted with data (-1 bytes means none). Its old data is then not retried. */
 const isSuperseded = (row: StoredJobRow): boolean => row.body.nextBytes !== -1
 
 /** Reads the data with which a running job was resubmitted, if there is any. */
@@ -201,7 +197,7 @@ const finishWith = (
   error = ""
 ): Effect.Effect<void> => {
   const { model, tx } = jobScope
-  // The handler's value replaces the job's data. With a `resultCodec`, it goes only into the continuation.
+  // The handler's value replaces the job's data. With a `resultCodec`, it goes only into the `onEnd` message.
   const data = model.resultCodec === undefined ? returned : undefined
   const result = model.resultCodec === undefined ? undefined : returned
   if (row.resubmit !== undefined) {
@@ -220,9 +216,11 @@ const finishWith = (
     dependentsId: undefined,
     body
   }
+  // Tells the jobs that depend on this one, and sends the continuation: the `onEnd` message to a server.
   const propagate = propagateOutcome(jobScope, id, row, { state: "finished", error: "", body, result })
   const clearLinks = after === undefined && row.parents !== undefined ? clearParentLinks(jobScope, id) : Effect.void
-  // The row is written last, because that can clear the data that the outcome includes.
+  // The row is written last, because that can clear the data that the outcome includes. Writing it also unblocks the
+  // jobs with the same concurrency key.
   const write = () => writeJobAndResumeKey(jobScope, id, row, after)
   return Effect.flatMapEager(propagate, () => Effect.flatMapEager(clearLinks, write))
 }
@@ -239,7 +237,7 @@ export interface AttemptFailure {
   readonly error: string
   /** The time of the next attempt, or `undefined` if the job is not retried. */
   readonly retryAt: number | undefined
-  /** The job's history, including this failure. */
+  /** The job's encoded earlier failures, and this one. */
   readonly failures?: Uint8Array | undefined
   /** Whether the attempt failed because its lease expired. */
   readonly isLeaseExpired?: boolean
@@ -275,8 +273,8 @@ export const failAttempt = Effect.fnUntraced(function*(
 })
 
 /**
- * Makes the reads of a failed attempt in a look-ahead. The retry schedule is application code, which a look-ahead does
- * not run. So this reads both the data, as a retry does, and what the job's death needs.
+ * Makes the reads that a failed attempt would make, in a trial transaction that only finds out what to prefetch. The
+ * retry schedule is application code, and does not run there. So this reads what a retry and what a death would need.
  */
 export const readForFailure = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<unknown> =>
   Effect.andThen(
@@ -357,12 +355,14 @@ export const expire = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.
   const retry = yield* nextRetry(model, row, tx.timeMillis, cause)
   deferredWrites(tx).notify(keys.revokedWatchKey)
   const hasAttemptsLeft = row.attempts < model.maxAttempts
-  const isRefused = hasAttemptsLeft && retry === undefined && row.expiredLeases >= TOLERATED_EXPIRIES
+  const hasExpiredTooOften = hasAttemptsLeft && retry === undefined && row.expiredLeases >= TOLERATED_EXPIRIES
   const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})` +
-    (isRefused ? `. That makes ${row.expiredLeases + 1} expiries in a row, and the retry schedule has ended` : "")
+    (hasExpiredTooOften
+      ? `. That makes ${row.expiredLeases + 1} expiries in a row, and the retry schedule has ended`
+      : "")
   yield* failAttempt(jobScope, id, row, {
     error,
-    retryAt: hasAttemptsLeft && !isRefused ? row.scheduledAt : undefined,
+    retryAt: hasAttemptsLeft && !hasExpiredTooOften ? row.scheduledAt : undefined,
     failures: retry?.failures ?? row.failures,
     isLeaseExpired: true
   })
@@ -416,9 +416,9 @@ const hasFailed = (row: StoredJobRow): boolean => row.attempts > 0 || row.undeco
 
 /**
  * Requests another run. A running job runs again after its current run, or with `data` after its current attempt. Any
- * other job runs immediately or at its scheduled time. If it has `failsWithParent` and a parent is dead, it becomes
- * dead again, but not before that time: a continuation that resubmits the job with a delay would otherwise loop without
- * one.
+ * other job runs immediately or at its scheduled time. If it has `failsWithParent` and a parent (a job in its
+ * `dependsOn`) is dead, it becomes dead again, but not before that time: a continuation that resubmits the job with a
+ * delay would otherwise loop without one.
  *
  * A run that only moves to another time keeps its identity, and so does a dead job that gets no data. An earlier
  * attempt may already have charged a card, for example, so the idempotency key must not change.
@@ -432,6 +432,7 @@ export const resubmit = Effect.fnUntraced(function*(
   const { data, onEnd, scheduledAt } = options
   const row = onEnd === undefined ? stored : { ...stored, onEnd }
   const identity = options.identity ?? identifyJob(jobScope, id, data)
+  // The run that has yet to start or be retried: that of a pending job, or the one that a running job will have next.
   const upcoming = row.state === "running" ? row.resubmit : row
   const hasUpcoming = upcoming !== undefined && !hasEnded(row.state)
   const isSameRun = hasUpcoming && (data === undefined || (yield* hasUpcomingData(jobScope, id, row, data)))
@@ -452,15 +453,17 @@ export const resubmit = Effect.fnUntraced(function*(
   const isPending = row.state === "pending"
   // New data has not failed, so it waits neither for a retry nor for an application version that can decode the old data.
   const keepsWaiting = isPending && (isSameRun ? !data || row.undecodableSince === undefined : !hasFailed(row))
+  // A job that keeps its time also keeps its place in the queue.
   const keepsTime = keepsWaiting && (scheduledAt ?? row.scheduledAt) === row.scheduledAt
   let order: Uint8Array | undefined
   if (keepsTime) order = row.order
   else if (scheduledAt === undefined) order = yield* currentOrder(jobScope.tx)
-  const isRetry = row.state === "dead" && data === undefined
+  const retriesDeadJob = row.state === "dead" && data === undefined
   const after: StoredJobRow = {
     ...withoutLease(row, "pending"),
-    ...isSameRun || isRetry
-      ? { earlierEnds: row.earlierEnds + Number(isRetry) }
+    // `earlierEnds` counts how often the job has ended with its present identity.
+    ...isSameRun || retriesDeadJob
+      ? { earlierEnds: row.earlierEnds + Number(retriesDeadJob) }
       : { identity, earlierEnds: 0, resubmit: undefined },
     ...!isSameRun && { lane: "new", attempts: 0, failures: undefined, failedData: undefined },
     order,

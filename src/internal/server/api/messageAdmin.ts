@@ -51,7 +51,7 @@ export const findMessage = Effect.fnUntraced(function*(
   const header = Header.tryDecode(yield* tx.get(keys.header))
   if (header?.lock === undefined || Bytes.toHex(header.lock.token) !== id) return undefined
   const { attempts = 0, token } = header.lock
-  const stored = yield* Chunks.read(tx, keys.lockMessage(token))
+  const stored = yield* Chunks.read(tx, keys.lockedMessageKey(token))
   return stored && { item, header, token, message: stored.bytes, attempts }
 })
 

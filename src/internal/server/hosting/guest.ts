@@ -1,12 +1,14 @@
 /**
- * What a guest reads before it runs a call, and which states it may run. A guest is a process that has a server's
- * behaviour but is not its host. `guestCalls.ts` runs the call.
+ * Decides whether a _guest_ may run a server's state, and what it reads for that. A guest is a process that has a
+ * server's handlers but is not its host. It runs its own calls, which saves the trip through the queue
+ * (`guestCalls.ts`). During a deploy, a guest can have newer code than the hosts, and could write a state that they
+ * cannot read.
  *
- * 1. A guest never migrates a state, and creates one only in a version that a host has published in the manifest. It
- *    therefore writes no version that the hosts do not know.
+ * 1. A guest therefore never migrates a state. It creates one only in a schema version that a host has _published_:
+ *    listed in the _manifest_, the stored description of the definition.
  * 2. A guest neither decodes nor keeps a large state, because every guest would load it again after each change.
  * 3. Other processes change the state all the time. A guest therefore reads it together with the header, unless the
- *    transaction assumes the cached header without a round trip (`hasSpeculated`).
+ *    transaction saves that round trip by assuming that the cached header is current (`hasSpeculated`).
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -22,7 +24,10 @@ import { declareSecrets, isPublished, manifestKey, undeclaredManifestKeys } from
 /** The servers whose state was large when this process last saw it. */
 const largeServers = new WeakSet<ServerInstance>()
 
-/** Records the size of a state, and returns whether it is too large for a guest, which then drops it unless `callTx` can use it. */
+/**
+ * Records whether a state is too large for a guest, and returns `true` if so. A large state leaves the cache, unless
+ * `callTx`, which shares that cache, can use it.
+ */
 export const recordStateSize = (server: ServerInstance, size = 0): boolean => {
   largeServers.delete(server)
   if (size < LARGE_STATE_BYTES) return false
@@ -31,14 +36,16 @@ export const recordStateSize = (server: ServerInstance, size = 0): boolean => {
   return true
 }
 
-/**
- * Returns the key of the manifest if `admitGuest` may read it. From version 2 of the state, it does so for every new server,
- * and one that is not cached may be new. On a sharded store, all those reads would go to one shard, so they wait for the header.
- */
-const likelyManifestKeys = ({ cache, definition }: ServerInstance, tx: Attempt): ReadonlyArray<Uint8Array> =>
-  cache.record === undefined && latestStateVersion(definition) > 1 && tx.keyspace.backend.isSharded !== true
+/** Returns the key of the manifest if `admitGuest` will probably read it, so that it can be fetched with the header. */
+const likelyManifestKeys = ({ cache, definition }: ServerInstance, tx: Attempt): ReadonlyArray<Uint8Array> => {
+  const mayBeNewServer = cache.record === undefined
+  // Version 1 stays published, so a process checks it once. A later version is checked for every new server.
+  const checksEveryCreation = latestStateVersion(definition) > 1
+  // On a sharded store, all these reads would go to one shard, so they wait until the header shows a new server.
+  return mayBeNewServer && checksEveryCreation && tx.keyspace.backend.isSharded !== true
     ? [manifestKey(tx.prefix, definition.name)]
     : undeclaredManifestKeys(tx, definition)
+}
 
 /** Returns the reads of the state, which another process has probably changed, and of the manifest if it will be needed. */
 export const guestReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> =>

@@ -1,7 +1,7 @@
 /**
- * Where a server's data is stored. Its address, the name of its definition and its tuid, gives a key prefix. This file
- * declares the tables that most transactions use, and `ServerKeys`, which caches their keys for one server so that they
- * are not encoded for every message.
+ * Where a server's data is stored. The name of its definition and its id (`tuid`) give a key prefix, so that no two
+ * servers share a row. This file declares the tables that most transactions use, and `ServerKeys`, which caches their
+ * keys for one server so that they are not encoded again for every message.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -129,7 +129,7 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
 
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
 export class ServerKeys extends InboxKeys implements QueueKeys {
-  /** Whether the timers had rows of their own at the last read. It only decides what is prefetched. */
+  /** Whether the timers were split from the `agenda` row into rows of their own at the last read. A prefetch hint. */
   wasSplit = false
   /** The keys of the server's event log. Only `features/events/emit.ts`, which caches them here, knows their type. */
   eventLog: unknown = undefined
@@ -151,6 +151,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return this.#header
   }
 
+  /** The key prefix of the state's rows. */
   get state(): Uint8Array {
     this.#state ??= States.packPrefix(this)
     return this.#state
@@ -161,6 +162,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return Dequeued.prefixOf(this)
   }
 
+  /** The key prefix of the waiting markers. */
   get waiting(): Uint8Array {
     return WaitingMarkers.prefixOf(this)
   }
@@ -170,6 +172,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return Agendas.prefixOf(this)
   }
 
+  /** What the queue calls when it deletes the message of a timer. */
   get timers(): QueueTimers {
     return makeQueueTimers(this)
   }
@@ -184,14 +187,14 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return DeadIndex.of(this.ref.indexes).pack([this.tuid])
   }
 
-  /** Runs when a message is removed without being handled. */
+  /** Forgets that a message's idempotency key is queued, when the message is removed without being handled. */
   onRemove(tx: Attempt, message: Uint8Array): void {
     clearQueuedMessage(tx, this, message)
   }
 
   /**
-   * Deletes the counters of an empty queue, and an unused agenda (the row of its timers), if the server has no state.
-   * Such a server has no consumer that would delete them later.
+   * Runs after messages have left the queue unhandled, as when they expire. A server without a state may never run, so
+   * this deletes the rows that would otherwise stay: the counters of its empty queue, and its unused `agenda` row.
    */
   afterConsume(tx: Attempt): Effect.Effect<void> {
     tx.contendFor(this, "write")
@@ -215,8 +218,8 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   /**
-   * Frees cached keys, each of which takes about 250 bytes. The keys that every message needs are kept if the server
-   * has used no other table.
+   * Frees cached keys while the server is idle, because each takes about 250 bytes. A server that has cached only the
+   * keys that every message needs, and so has no `tablePrefixes`, keeps those.
    */
   trim(): void {
     this.eventLog = undefined
@@ -227,17 +230,20 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     this.cachedRef = undefined
   }
 
-  waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {
-    return WaitingMarkers.of(this).pack([millis, caller, id])
+  waitingKey(millis: number, processId: Uint8Array, callId: number): Uint8Array {
+    return WaitingMarkers.of(this).pack([millis, processId, callId])
   }
 
-  /** Returns 1 if a message has moved from the queue to `LockedMessages` while its locked handler runs, otherwise 0. */
+  /**
+   * Counts the messages that have left the queue but still belong to its length. There is at most one: the message in
+   * `LockedMessages`, whose locked handler is running.
+   */
   countDetached(tx: Attempt): Effect.Effect<number> {
     return Effect.map(Headers.of(this).get(tx, [], "snapshot"), Header.countLockedMessages)
   }
 
   /** Returns the key prefix of the message stored under a lock. */
-  lockMessage(token: Uint8Array): Uint8Array {
+  lockedMessageKey(token: Uint8Array): Uint8Array {
     return LockedMessages.of(this).pack([token])
   }
 }

@@ -1,14 +1,11 @@
 /**
- * Brings a tenant layer up to date after its store has _changed_: it may have lost commits, as in a restore or a
- * failover. The driver then starts a new _epoch_, which `backend.timeline` counts
- * (`docs/decisions/0038-store-identity.md`).
+ * Repairs a running tenant layer after its store may have lost commits, as in a restore or a failover. Suppose that a
+ * server starts and writes its first rows, and a standby that lacks them is promoted. Without a recovery, the process
+ * would go on as if those rows were still stored.
  *
- * A module that remembers something about the store does one of two things. It records `Attempt.epoch` with the value
- * and ignores a value of another epoch, or it registers a recovery _step_: a transaction body that writes its rows
- * again.
- *
- * A recovery prevents this sequence: a server starts and writes its first rows, a standby that lacks them is promoted,
- * and the process goes on as if they were still stored.
+ * The driver counts such changes of the store, and the count is the _epoch_ (`docs/decisions/0038-store-identity.md`).
+ * A module whose rows must exist registers a _step_: a transaction body that writes them again in each recovery. A
+ * module that only caches something needs no step, and ignores what it has cached in another epoch.
  *
  * Owner: the tenant layer. One recovery runs at a time, in its own fiber, which ends with the layer's scope.
  *
@@ -47,7 +44,7 @@ import type { Transaction } from "./service.ts"
 const STEP_CONCURRENCY = 64
 
 /** Number of transactions with an unknown result that a layer remembers. */
-const MAX_UNKNOWN = 10_000
+const MAX_UNKNOWN_RESULTS = 10_000
 
 type Step = Effect.Effect<void, never, Transaction>
 
@@ -69,25 +66,26 @@ export class Recovery implements RecoveryGate {
   /** Set when the layer stops. Calls then fail with it, and not with `ServerStopped`. */
   finalError: BackendError | undefined
   /** Returns whether a transaction id is one of this process from before the latest change of the store. */
-  #precedesChange: (transactionId: Uint8Array) => boolean = () => false
+  #isFromEarlierEpoch: (transactionId: Uint8Array) => boolean = () => false
   /** The ids of the latest transactions that have failed with an unknown result, oldest first. */
-  readonly #unknown = new Set<string>()
+  readonly #idsWithUnknownResult = new Set<string>()
   readonly #options: RecoveryOptions
   readonly #context: Context.Context<never>
   readonly #steps = new Set<Step>()
   /** The last epoch whose recovery has succeeded. */
-  #epoch: number
+  #recoveredEpoch: number
   /** The result of the running recovery, or the permanent failure of a stopped layer. */
   #result: Deferred.Deferred<void, BackendError> | undefined
   #fiber: Fiber.Fiber<void> | undefined
-  #isStopped = false
-  /** Whether a driver has reported, since the last recovery, that the tenant is removed or has another format. */
-  #isSuspect = false
+  /** Set when the layer stops or its scope closes. Transactions can still run until a recovery becomes necessary. */
+  #acceptsNoRecovery = false
+  /** Whether the store has refused the tenant since the last recovery, because it is removed or has another format. */
+  #wasRefusalReported = false
 
   private constructor(options: RecoveryOptions, context: Context.Context<never>) {
     this.#options = options
     this.#context = context
-    this.#epoch = options.epoch
+    this.#recoveredEpoch = options.epoch
   }
 
   static make(options: RecoveryOptions): Effect.Effect<Recovery, never, Scope.Scope> {
@@ -105,13 +103,14 @@ export class Recovery implements RecoveryGate {
     })
   }
 
+  /** Whether transactions must wait for a recovery. */
   get isPending(): boolean {
-    return this.#isSuspect || this.#epoch !== this.#options.target.backend.timeline.epoch
+    return this.#wasRefusalReported || this.#recoveredEpoch !== this.#options.target.backend.timeline.epoch
   }
 
   /** Whether the layer can run no more transactions. */
   get isStopped(): boolean {
-    return this.#isStopped && this.isPending
+    return this.#acceptsNoRecovery && this.isPending
   }
 
   /**
@@ -119,7 +118,7 @@ export class Recovery implements RecoveryGate {
    * false if a recovery merely did not find the tenant after a restore.
    */
   get wasRefused(): boolean {
-    return this.#isSuspect && this.finalError !== undefined
+    return this.#wasRefusalReported && this.finalError !== undefined
   }
 
   get await(): Effect.Effect<void, BackendError> {
@@ -128,21 +127,25 @@ export class Recovery implements RecoveryGate {
 
   /** Starts a recovery, because a driver has reported that the tenant is removed or has another format. */
   recordRefusal(): void {
-    this.#isSuspect = true
+    this.#wasRefusalReported = true
     this.#start()
   }
 
+  /** Remembers a transaction that has failed with an unknown result, for `isUncertain`. */
   recordUnknown(attemptId: Uint8Array): void {
-    this.#unknown.add(Bytes.toLatin1(attemptId.subarray(0, TRANSACTION_ID_BYTES)))
-    if (this.#unknown.size > MAX_UNKNOWN) this.#unknown.delete(this.#unknown.values().next().value!)
+    this.#idsWithUnknownResult.add(Bytes.toLatin1(attemptId.subarray(0, TRANSACTION_ID_BYTES)))
+    if (this.#idsWithUnknownResult.size > MAX_UNKNOWN_RESULTS) {
+      this.#idsWithUnknownResult.delete(this.#idsWithUnknownResult.values().next().value!)
+    }
   }
 
   /**
-   * Returns whether a transaction is one of this process whose writes can be in the store when the process does not
-   * expect them. It precedes a change of the store, or it has failed with an unknown result.
+   * Returns whether a transaction of this process may have left writes that the process does not know of: it precedes a
+   * change of the store, or it has failed with an unknown result. A server's lock that such a transaction has written
+   * may have no running handler, and then need not be waited for.
    */
   isUncertain(transactionId: Uint8Array): boolean {
-    return this.#precedesChange(transactionId) || this.#unknown.has(Bytes.toLatin1(transactionId))
+    return this.#isFromEarlierEpoch(transactionId) || this.#idsWithUnknownResult.has(Bytes.toLatin1(transactionId))
   }
 
   /** Runs `step` in each recovery until the scope closes. It must be idempotent, because a failed recovery is repeated. */
@@ -161,7 +164,7 @@ export class Recovery implements RecoveryGate {
     // The driver starts an epoch in the middle of its own work, so the recovery must not begin synchronously.
     const run = Effect.andThen(Effect.yieldNow, Effect.gen(() => this.#recover()))
     this.#fiber = runForkClean(this.#context)(Effect.map(Effect.exit(run), (exit) => {
-      if (this.#isStopped) return
+      if (this.#acceptsNoRecovery) return
       this.#result = undefined
       Deferred.doneUnsafe(result, Exit.mapError(exit, toWaiterError))
     }))
@@ -169,7 +172,7 @@ export class Recovery implements RecoveryGate {
   }
 
   #stopWith(error: BackendError): void {
-    this.#isStopped = true
+    this.#acceptsNoRecovery = true
     this.#result ??= Deferred.makeUnsafe()
     Deferred.doneUnsafe(this.#result, Exit.fail(error))
   }
@@ -178,10 +181,10 @@ export class Recovery implements RecoveryGate {
     const { backend } = this.#options.target
     while (this.isPending) {
       const { epoch } = backend.timeline
-      this.#precedesChange = transactionsSoFar(backend)
+      this.#isFromEarlierEpoch = transactionsSoFar(backend)
       const error = yield* this.#checkDirectory()
       if (error !== undefined) {
-        if (isFormatMismatch(error)) this.#isSuspect = true
+        if (isFormatMismatch(error)) this.#wasRefusalReported = true
         this.finalError = error
         finalErrors.add(error)
         this.#stopWith(error)
@@ -194,8 +197,8 @@ export class Recovery implements RecoveryGate {
       }
       const steps = Array.from(this.#steps)
       yield* Effect.forEach(steps, (step) => this.#runStep(step), { concurrency: STEP_CONCURRENCY, discard: true })
-      this.#epoch = epoch
-      this.#isSuspect = false
+      this.#recoveredEpoch = epoch
+      this.#wasRefusalReported = false
     }
   }
 

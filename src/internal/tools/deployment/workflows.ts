@@ -1,7 +1,7 @@
 /**
- * The part of `Deployment.check` that replays unfinished executions against new code, without running an activity, to
- * find those that the deployment would stop. A full scan reads their state rows, because an execution whose status changes
- * could be missed in the index by status.
+ * The part of `Deployment.check` for workflows. An unfinished execution stops if new code no longer follows its
+ * recorded history. To find such executions before the deploy, this replays each one against the new code, without
+ * running an activity.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -30,7 +30,10 @@ const CONCURRENCY = 32
 /** After this many timeouts, a workflow's other executions are not replayed. Waiting for thousands would take hours. */
 const MAX_TIMEOUTS = CONCURRENCY
 
-/** The result of an execution is not known yet, so this checks only the form of its end. */
+/**
+ * Checks that the server named by `onEnd` still accepts the message that reports the execution's end. The result is not
+ * known yet, so this tries the message of an interrupted execution.
+ */
 const checkContinuation = (check: Check, workflow: string, id: string, { onEnd }: State): Array<Problem> => {
   const target = decodeTarget(onEnd)
   if (target === undefined) return []
@@ -39,13 +42,15 @@ const checkContinuation = (check: Check, workflow: string, id: string, { onEnd }
 
 type ExecutionPage = Effect.Effect<Page<{ readonly id: string; readonly state: State }>, never, Transaction>
 
-const readAll = (tx: Attempt, workflow: string, limit: number, cursor?: string): ExecutionPage =>
+/** Reads a page of all executions, including the finished ones. It misses none whose status changes meanwhile. */
+const readByScan = (tx: Attempt, workflow: string, limit: number, cursor?: string): ExecutionPage =>
   Effect.map(States.in(tx.prefix, [workflow]).page(tx, { cursor, limit }), (page) => ({
     items: page.items.filter(Table.isIntact).map(({ key: [id], value: state }) => ({ id, state })),
     cursor: page.cursor
   }))
 
-const readUnfinished: typeof readAll = Effect.fnUntraced(function*(tx, workflow, limit, cursor) {
+/** Reads a page of unfinished executions. It can miss one whose status changes, so only a sample uses it. */
+const readByStatusIndex: typeof readByScan = Effect.fnUntraced(function*(tx, workflow, limit, cursor) {
   const page = yield* Effect.orDie(
     listExecutions({ workflow, status: ["running", "suspended", "stopped"], limit, cursor })
   )
@@ -62,6 +67,7 @@ const checkWorkflow = (check: Check, name: string): Checking => {
     if (timeouts.length >= MAX_TIMEOUTS) {
       return toProblems(`the execution was not checked, because too many replays timed out: ${timeouts[0]}`)
     }
+    // The stored fields that the new schemas would ignore.
     const ignored: Array<string> = []
     const context = Context.add(registered.context, CurrentDecodeObserver, (subject, schema, json) => {
       ignored.push(...describeIgnored(subject, schema, json))
@@ -79,7 +85,7 @@ const checkWorkflow = (check: Check, name: string): Checking => {
       ...toIgnoredProblems({ kind: "execution", name, example: id }, ignored)
     ]
   })
-  const scan = (readPage: typeof readAll) =>
+  const scan = (readPage: typeof readByScan) =>
     check.scan<string>(
       "executions",
       Effect.fnUntraced(function*(read, cursor) {
@@ -91,7 +97,10 @@ const checkWorkflow = (check: Check, name: string): Checking => {
         return { counts: { executions: unfinished.length }, finished, problems: problems.flat(), next }
       })
     )
-  return Effect.flatMap(check.avoidsFinished(jobTypeOf(name)), (avoids) => scan(avoids ? readUnfinished : readAll))
+  return Effect.flatMap(
+    check.avoidsFinished(jobTypeOf(name)),
+    (isSample) => scan(isSample ? readByStatusIndex : readByScan)
+  )
 }
 
 export const checkWorkflows = (check: Check): Checking =>

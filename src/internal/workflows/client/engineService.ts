@@ -2,11 +2,12 @@
  * Implements Effect's `WorkflowEngine` service. Every operation is a transaction on the store, so a process can start,
  * await and signal executions that only other processes run.
  *
- * A _run_ is one pass of a process through a workflow's function. `ownFrame` returns the caller's frame only if the
- * caller is in a run of the very execution that it addresses.
+ * A workflow's function can call these operations too, and a replay must not repeat them: a second `poll` could get
+ * another answer. So they go through `query` (for reads) and `operate` (for writes), which record such a call in the
+ * caller's history.
  *
- * An operation depends on its caller's `frame`, which is `undefined` outside a workflow and has a `call` inside an
- * activity. For the workflow's function itself, `query` and `operate` record it, so that a replay does not repeat it.
+ * A `frame` says where the caller runs. It is `undefined` outside a workflow, and has a `call` inside an activity.
+ * `ownFrame` returns it only if the caller belongs to the very execution that it addresses.
  *
  * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
  */
@@ -71,19 +72,21 @@ const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: Dur
   const instance = yield* WorkflowEngine.WorkflowInstance
   const address = addressOf(instance)
   const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
-  const awaits = frame === undefined ? 0 : instance.awaitedDeferreds.get(name) ?? 0
-  if (awaits > 0) instance.awaitedDeferreds.set(name, awaits - 1)
+  // Effect counts each `DurableDeferred.await` before it calls the engine, which tells it from a plain read.
+  const pendingAwaits = frame === undefined ? 0 : instance.awaitedDeferreds.get(name) ?? 0
+  if (pendingAwaits > 0) instance.awaitedDeferreds.set(name, pendingAwaits - 1)
   // The stored winner of a race is hidden, so that its branches replay and register their compensations.
   else if (frame !== undefined && frame.call === undefined && name.startsWith(RACE_PREFIX)) return Option.none()
   const read = (tx: Attempt) =>
     Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
-  const stored = yield* awaits > 0
+  const stored = yield* pendingAwaits > 0
     ? frame!.run.awaitDeferred(frame!, name)
     : query(engine, `read/${name}`, address, read)
   if (stored === undefined || stored === null) return Option.none()
   return Option.some(yield* decodeStored({ address, name: `the exit of the deferred "${name}"` }, deferred, stored))
 })
 
+/** Stores the exit of a deferred, unless it has one. This is how a signal reaches an execution. */
 const deferredDone = Effect.fnUntraced(function*(
   engine: Engine,
   { deferredName, executionId, exit, workflowName }: Parameters<WorkflowEngine.Encoded["deferredDone"]>[0]
@@ -100,16 +103,18 @@ const deferredDone = Effect.fnUntraced(function*(
         if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
       }
     )
-  // A `DurableQueue` worker reports its result through a deferred. `taken` is the element that this fiber works on.
-  const taken = takenElements.get(yield* Effect.fiber)
-  if (frame === undefined && taken === undefined) yield* Effect.orDie(checkExecutionId(executionId))
+  // A `DurableQueue` worker reports the result of the element that it has taken through a deferred.
+  const queueElement = takenElements.get(yield* Effect.fiber)
+  if (frame === undefined && queueElement === undefined) yield* Effect.orDie(checkExecutionId(executionId))
   // While the tenant is paused, its gate is closed and the calls of the element's handler fail. That must not become
   // the element's result. The defect makes the queue release the element.
-  if (taken?.name === deferredName && exit._tag === "Failure" && !taken.tenant.gate.isOpen) {
-    return yield* Effect.die(taken.tenant.gate.refusal)
+  if (queueElement?.name === deferredName && exit._tag === "Failure" && !queueElement.tenant.gate.isOpen) {
+    return yield* Effect.die(queueElement.tenant.gate.refusal)
   }
   const write = (tx: Attempt) =>
-    taken?.name === deferredName ? Effect.asVoid(Effect.when(store(tx), acceptsResult(tx, address, taken))) : store(tx)
+    queueElement?.name === deferredName
+      ? Effect.asVoid(Effect.when(store(tx), acceptsResult(tx, address, queueElement)))
+      : store(tx)
   const kind = `signal/${deferredName}`
   const bytes = packValue(stored).length
   // Records where the execution completed its own deferred, so that an operator's retry can discard it.
@@ -151,6 +156,7 @@ const checkIdempotencyKey = ({ _tag, idempotencyKey }: Workflow.Any): Effect.Eff
     ? Effect.die(new TypeError(`the idempotencyKey of the workflow "${_tag}" must return a plain value, not a promise`))
     : Effect.void
 
+/** Lets this engine begin to run a workflow's new executions in this process, until the scope closes. */
 const addRegistered = (
   { registered }: Engine,
   name: string,
@@ -166,7 +172,10 @@ const addRegistered = (
       })
   )
 
-/** Effect's `resume` cannot fail, so it only logs why it does not repeat a compensation whose twelve hours are over. */
+/**
+ * Resumes an execution, unless it would repeat a compensation after twelve hours, when the provider may have forgotten
+ * the idempotency key. Effect's `resume` cannot fail, so that refusal is only logged.
+ */
 const resumeUnlessExpired = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
   const { problem } = (yield* readState(tx, address)) ?? {}
   if (problem?.expired === undefined) return yield* Effect.asVoid(Executions.resume(tx, address))
@@ -192,6 +201,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       Effect.orDie(checkInterruptedId(id)),
       () => operate(engine, "interrupt", { workflow, id }, (tx) => Executions.interrupt(tx, { workflow, id }, mode))
     )
+  // The operations on encoded values, from which Effect builds a service that applies the schemas.
   const encoded: Omit<WorkflowEngine.Encoded, "activityExecute" | "deferredResult"> = {
     register: Effect.fnUntraced(function*(workflow, run): Effect.fn.Return<void, never, Scope.Scope> {
       const execute: Execute<unknown> = (payload, id) =>
@@ -229,7 +239,8 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)
   }
   const base = WorkflowEngine.makeUnsafe(encoded as WorkflowEngine.Encoded)
-  const unchecked: WorkflowEngine.WorkflowEngine["Service"] = {
+  // The overrides need the schemas or the options, which Effect does not pass to `encoded`.
+  const inAnyTenant: WorkflowEngine.WorkflowEngine["Service"] = {
     ...base,
     register: (workflow, run) =>
       checkIdempotencyKey(workflow).pipe(
@@ -244,6 +255,8 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       const call = base.execute(workflow, { ...options, suspendedRetrySchedule })
       const awaited = discard ? call : callers.during({ workflow: workflow._tag, id }, call)
       return Effect.flatMap(CurrentFrame, (frame) => {
+        // Effect interrupts the child of an interrupted parent. This engine does that itself within a tenant, and a
+        // child that a finalizer starts must not be interrupted at all.
         const ignoresInterrupt = frame?.run.owner.tenant === tenant || frame?.run.isFinalizing === true
         return Effect.provideService(awaited, CurrentCall, { ignoresInterrupt })
       })
@@ -276,6 +289,6 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       })
     }
   }
-  const service = onlyInOwnTenant(engine, unchecked)
+  const service = onlyInOwnTenant(engine, inAnyTenant)
   return service
 })

@@ -1,12 +1,10 @@
 /**
- * Tracks what a replay of a workflow must still do to match the earlier runs. A history stores results by name, and its
- * _marks_ add the order: which event the function received when, and which waits were open or cancelled.
+ * Tracks what a replay of a workflow must still do to match the earlier runs. The stored results alone are not enough.
+ * If an approval beats a timeout, a replay after the deadline finds that both have happened, and could let the timer
+ * win. So the history also has a list of _marks_, which here says "approval received, timer cancelled".
  *
- * A _run_ is one pass through the workflow's function. An _event_, such as an activity's end or a timer, is first
- * recorded and then _delivered_ to its _wait_: the fibers that await it. A wait is _cancelled_ when they all leave.
- *
- * For example, if an approval beats a timeout, the marks say "approval received, timer cancelled". A replay after the
- * deadline then cannot let the timer win.
+ * A _wait_ is the fibers that await one event, such as an activity's end. It is _cancelled_ when they all leave, as the
+ * loser of a race does. An event is first _recorded_, by adding its mark, and then _delivered_ to its wait.
  *
  * Owner: the event loop of one run.
  *
@@ -25,17 +23,21 @@ export type Ending = "succeeded" | "failed"
  * about the whole run has an empty id.
  */
 export type Mark =
-  /** An event. It is queued if others may have been delivered between its recording and its delivery. */
+  /** An event. With `isQueued`, it may have waited behind other events, so later marks can precede its delivery. */
   | readonly [id: string, time: number, isQueued?: true]
-  /** After `discarded`, the earlier marks of the wait no longer count. */
+  /** The wait was open (`awaited`), or has lost its fibers. After `discarded`, its earlier marks no longer count. */
   | readonly [id: string, fact: "awaited" | "cancelled" | "discarded"]
   /**
    * A _note_, which replays ignore. It tells an operator's retry where something happened, such as the start of the
    * compensations. `place` is the key of the enclosing activity, or the index of the preceding event.
    */
   | readonly [key: string, fact: "noted", place?: string | number]
-  /** The function has run up to its waits. `blocked` of its fibers were waiting for a primitive such as a latch. */
+  /**
+   * All fibers of the function were waiting, as at a suspension, so a replay knows that no code up to here is new.
+   * `blocked` of those fibers were waiting for something other than an event, such as a latch.
+   */
   | readonly [id: "", fact: "sealed", blocked: number]
+  /** The function has ended, after the event `afterId`. */
   | readonly [id: "", fact: Ending, afterId: string]
   | typeof CUT
 
@@ -55,13 +57,14 @@ export class Marks {
   /** Number of marks of earlier runs, and of all marks. */
   readonly loadedCount: number
   count = 0
+  /** Whether the latest mark is `sealed`. */
   isSealed = false
   /** The recorded events that are neither delivered nor cancelled, by id. */
   readonly pending = new Map<string, RecordedEvent>()
-  /** The ids of the waits that are marked as awaited or as cancelled, and the keys of the notes. */
+  /** The ids of the waits that are marked as awaited, and as cancelled. */
   readonly awaited = new Set<string>()
   readonly cancelled = new Set<string>()
-  /** The ids of the waits that earlier runs have marked as awaited. Unlike `awaited`, it outlasts a cut, as do the kept events. */
+  /** The ids of the waits that earlier runs have marked as awaited. Unlike `awaited`, it is not emptied by `CUT`. */
   readonly awaitedEarlier = new Set<string>()
   /** The keys of the notes, each with its `place`, if it has one. */
   readonly noted = new Map<string, string | number | undefined>()
@@ -74,48 +77,52 @@ export class Marks {
   /** The marks of this run that have not been handed over for a commit yet. */
   readonly added: Array<Mark> = []
   /** The events of earlier runs, latest first. */
-  readonly #ahead: Array<RecordedEvent>
+  readonly #eventsToReplay: Array<RecordedEvent>
   /** The index of the first loaded mark of each wait, by id. */
-  readonly #firstIndexes = new Map<string, number>()
-  /** The events before this index were delivered or cancelled, and all that they have cancelled is marked. */
-  #settledUntil = -1
+  readonly #firstMarkIndexes = new Map<string, number>()
+  /**
+   * The events before this index were delivered or cancelled, and each wait that they have cancelled has its mark. A
+   * crash may have lost the cancellations by later events (invariant 3).
+   */
+  #lastCertainIndex = -1
 
   constructor(loaded: ReadonlyArray<Mark>) {
     let isAfterEvent = false
     for (const [index, mark] of loaded.entries()) {
       const [id, fact] = mark
       this.apply(mark)
-      if (!this.#firstIndexes.has(id)) this.#firstIndexes.set(id, index)
+      if (!this.#firstMarkIndexes.has(id)) this.#firstMarkIndexes.set(id, index)
       const isEvent = typeof fact === "number"
       const isQueued = mark[2] === true
-      if (fact === "sealed" || (isEvent && !isQueued)) this.#settledUntil = index
+      if (fact === "sealed" || (isEvent && !isQueued)) this.#lastCertainIndex = index
       if (fact === "sealed" || isEvent) isAfterEvent = isEvent
       if (fact === "awaited") {
         this.missing.add(id)
         this.awaitedEarlier.add(id)
       }
-      // Something outside the execution, such as a shared latch, has won a race, and may win it at once in a replay.
+      // No event has caused this cancellation, so something outside the execution, such as a shared latch, has won a
+      // race. It may win at once in a replay, which then never opens the wait.
       if (fact === "cancelled" && !isAfterEvent) this.missing.delete(id)
       if (mark[1] === "succeeded" || mark[1] === "failed") this.end = { ending: mark[1], afterId: mark[2], index }
     }
     const last = loaded.at(-1)
     this.blockedAtSeal = last?.[1] === "sealed" ? last[2] : 0
     this.loadedCount = loaded.length
-    this.#ahead = [...this.pending.values()].sort((a, b) => b.index - a.index)
+    this.#eventsToReplay = [...this.pending.values()].sort((a, b) => b.index - a.index)
   }
 
   /** The event of an earlier run that must be delivered next. */
   get next(): RecordedEvent | undefined {
     for (;;) {
-      const event = this.#ahead.at(-1)
+      const event = this.#eventsToReplay.at(-1)
       if (event === undefined || this.pending.get(event.id) === event) return event
-      this.#ahead.pop()
+      this.#eventsToReplay.pop()
     }
   }
 
   /** Whether no earlier run has had this wait open at the point that the replay has reached. */
   isUnexpected(id: string): boolean {
-    const firstMarkedAt = this.#firstIndexes.get(id) ?? Infinity
+    const firstMarkedAt = this.#firstMarkIndexes.get(id) ?? Infinity
     const reached = this.next?.index ?? this.loadedCount
     return firstMarkedAt > reached
   }
@@ -126,9 +133,13 @@ export class Marks {
    * diverge. `openedAfter` is the index of the event that had led to the wait.
    */
   cancelInReplay(id: string, openedAfter: number, cause: RecordedEvent): void {
-    const isMarkedLater = openedAfter < cause.index && !cause.isQueued && this.#firstIndexes.get(id)! > cause.index
-    if ((this.pending.get(id)?.index ?? Infinity) <= this.#settledUntil) return
-    if (this.awaited.has(id) && (cause.index < this.#settledUntil || isMarkedLater)) this.missing.add(id)
+    const hasReceivedEvent = (this.pending.get(id)?.index ?? Infinity) <= this.#lastCertainIndex
+    if (hasReceivedEvent) return
+    // The wait was opened before `cause`, and first marked after its delivery.
+    const hasOutlivedCause = openedAfter < cause.index && !cause.isQueued &&
+      this.#firstMarkIndexes.get(id)! > cause.index
+    const wasKeptOpen = this.awaited.has(id) && (cause.index < this.#lastCertainIndex || hasOutlivedCause)
+    if (wasKeptOpen) this.missing.add(id)
     else this.add([id, "cancelled"])
   }
 
@@ -154,7 +165,7 @@ export class Marks {
     } else if (fact === "cut") {
       this.awaited.clear()
       this.missing.clear()
-      // The end stays if the cut is among the steps of the finalizers.
+      // If an event of the finalizers is kept, the function's end precedes the discarded part, and still holds.
       const endIndex = this.end?.index ?? Infinity
       if (![...this.pending.values()].some((event) => event.index > endIndex)) this.end = undefined
     }

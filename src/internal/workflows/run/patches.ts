@@ -1,10 +1,10 @@
 /**
- * Implements `DgenWorkflow.patched` (`ask`) and `deprecatePatch` (`retire`), with which a workflow's code can change
- * while executions are unfinished. An execution that reaches a patch for the first time takes the new code, and stores
- * a _marker_ in its history. One that replays past that place without a marker keeps the old code.
+ * Implements `DgenWorkflow.patched` (`isPatched`) and `deprecatePatch` (`deprecate`), with which a workflow's code can
+ * change while executions are unfinished. Suppose that a deploy adds a fraud check before a charge. An execution that
+ * has already charged has no such check in its history, so its replay must keep the old code.
  *
- * A _run_ is one pass through the workflow's function, and an _event_, such as an activity's end, lets it continue. A
- * run that `isEager` began with its execution, and so has nothing to replay.
+ * An execution that reaches a patch for the first time takes the new code, and stores a _marker_ in its history. One
+ * that replays past that place without a marker keeps the old code.
  *
  * Owner: the run.
  *
@@ -18,43 +18,46 @@ import type { EventLoop } from "../replay/eventLoop.ts"
 import { formatEvent, fromEventKey, toEventKey } from "../storage/layout.ts"
 import type { History } from "./history.ts"
 
-/** The value of a marker: the part of the workflow that must ask for it in a replay, if any. */
-type Asker = "function" | "finalizer" | "retired"
+/** The part of the workflow in which a replay must reach the patch. It need not reach a `"retired"` one. */
+type MarkerValue = "function" | "finalizer" | "retired"
 
 /** The part of a run that its patches use. */
 interface Run {
   readonly history: History
   readonly loop: EventLoop
   readonly now: number
+  /** Whether the run began with its execution, and so has nothing to replay. */
   readonly isEager: boolean
   readonly isFinalizing: boolean
+  /** Adds the order of the latest events to the next commit. */
   stageMarks(): void
 }
 
 export class Patches {
   readonly #run: Run
   /** The patches for which this run has answered `false`. */
-  readonly #refused = new Set<string>()
-  /** The markers that this run has yet to ask for, by key. */
-  readonly #unasked = new Map<string, Asker>()
-  /** A retired patch that the execution has passed without a marker, so that it may have taken the old code. */
-  #passed: string | undefined
+  readonly #withOldCode = new Set<string>()
+  /** The markers that this run has yet to reach, by key. One that it never reaches shows that the code has changed. */
+  readonly #unreached = new Map<string, MarkerValue>()
+  /** A deprecated patch that the execution has passed without a marker, so that it may have taken the old code. */
+  #deprecatedWithoutMarker: string | undefined
 
   constructor(run: Run) {
     this.#run = run
     for (const [key, { value }] of run.history.entries) {
-      if (key.startsWith(`["patch"`) && value !== "retired") this.#unasked.set(key, value as Asker)
+      if (key.startsWith(`["patch"`) && value !== "retired") this.#unreached.set(key, value as MarkerValue)
     }
   }
 
-  ask(name: string): boolean {
+  /** Returns whether the execution takes the new code. */
+  isPatched(name: string): boolean {
     const { history, isEager, isFinalizing, loop } = this.#run
     const key = toEventKey(["patch", name])
-    this.#unasked.delete(key)
+    this.#unreached.delete(key)
     if (history.entries.has(key)) return true
     const isFirstVisit = isEager || loop.isPastHistory
-    if (this.#refused.has(key) || !isFirstVisit) {
-      this.#refused.add(key)
+    if (this.#withOldCode.has(key) || !isFirstVisit) {
+      this.#withOldCode.add(key)
       return false
     }
     this.#store(key, isFinalizing ? "finalizer" : "function")
@@ -65,11 +68,12 @@ export class Patches {
    * Stores a `"retired"` marker, so that a version that still has both branches takes the new one. A replay that passes
    * here without a marker stores none, because the execution may have taken the old branch.
    */
-  retire(name: string): void {
+  deprecate(name: string): void {
     const { history, loop } = this.#run
     const key = toEventKey(["patch", name])
-    this.#unasked.delete(key)
-    if (!history.entries.has(key) && loop.marks.next !== undefined) this.#passed ??= key
+    this.#unreached.delete(key)
+    const hasEventsToReplay = loop.marks.next !== undefined
+    if (!history.entries.has(key) && hasEventsToReplay) this.#deprecatedWithoutMarker ??= key
     else this.#store(key, "retired")
   }
 
@@ -77,29 +81,31 @@ export class Patches {
    * Frees later replays from reaching the markers, before an execution runs again after a defect. It may then reach
    * them only after new activities, or never.
    */
-  retireAll(): void {
+  deprecateAll(): void {
     for (const key of this.#run.history.entries.keys()) if (key.startsWith(`["patch"`)) this.#store(key, "retired")
   }
 
-  /** Names a retired patch that may be the cause of a divergence. */
+  /** Names a deprecated patch that may be the reason why the replay does not follow its history. */
   describePassed(): string | undefined {
-    return this.#passed &&
-      `${formatEvent(this.#passed)} is deprecated, but the execution may have taken its old code. Restore the old ` +
+    return this.#deprecatedWithoutMarker &&
+      `${
+          formatEvent(this.#deprecatedWithoutMarker)
+        } is deprecated, but the execution may have taken its old code. Restore the old ` +
         "code, and call DgenWorkflow.patched again instead of deprecatePatch"
   }
 
-  /** Describes why the run may not go beyond its history. With `asker`, only the markers of that part count. */
-  findMismatch(asker?: Asker): string | undefined {
-    for (const [key, expected] of this.#unasked) {
-      if (asker !== undefined && asker !== expected) continue
+  /** Describes why the run may not go beyond its history. With `part`, only the markers of that part count. */
+  findMismatch(part?: MarkerValue): string | undefined {
+    for (const [key, expected] of this.#unreached) {
+      if (part !== undefined && part !== expected) continue
       return `the execution has taken ${formatEvent(key)}, but the replay has not reached it. Deploy code that calls ` +
         "patched or deprecatePatch with this name before any step that the execution has not recorded"
     }
     return undefined
   }
 
-  /** Stages a marker as a new event, so that it commits before the next call has an effect. */
-  #store(key: string, value: Asker): void {
+  /** Writes a marker. A new one counts as a new event, so that it commits before the next activity has an effect. */
+  #store(key: string, value: MarkerValue): void {
     const { history, loop, now } = this.#run
     const marker = history.entries.get(key)
     if (marker === undefined) {

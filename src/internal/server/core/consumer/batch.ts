@@ -1,5 +1,9 @@
 /**
- * The batch transaction, in which a consumer or host takes messages from a server's queue and runs their handlers.
+ * The transaction in which a server takes a batch of messages from its queue and runs their handlers. If those were
+ * separate commits, a crash between them would lose a message or handle it twice.
+ *
+ * `runBatch` reads the server's header and the head of its queue, and then does the first of these that applies: fire
+ * due timers, wait for a lock, become idle, drop expired messages, or handle messages.
  *
  * 1. A batch takes messages in order from the head of the queue. The new state, the replies and the removal of the
  *    messages commit together.
@@ -55,9 +59,11 @@ const runBatch = Effect.fnUntracedEager(function*(
   context: Context.Context<never>,
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
+  // The batch no longer waits for its turn on the store, so a caller need not raise its priority.
   server.waitingTurn = undefined
   const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
+  // A hosted server is created by its first message. A started one has a header from its start until it is killed.
   if (headerBytes === undefined && !server.runsOnHostOrGuest) return { _tag: "Killed" }
   if (isEnded(server) || !server.tenant.gate.isOpen) return leaveToNextConsumer(tx)
   // `occupancy` is this process's count of the server's messages, for `maxQueueLength`.
@@ -65,16 +71,18 @@ const runBatch = Effect.fnUntracedEager(function*(
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   const isEmpty = head.items.length === 0
   const isLocked = header?.lock !== undefined
-  const isBusy = !isEmpty && !isLocked
+  const canTakeMessage = !isEmpty && !isLocked
 
   if (shouldMeasureQueue(consumer, tx.timeMillis)) yield* measureQueue(server, tx, consumer, head, isLocked)
   recordQueueHead(server, head)
   server.hasBacklog = isLocked || !isEmpty
 
-  const hasFiredTimers = (isTimerCheckDue || !isBusy) && (yield* checkTimers(server, tx, consumer, isBusy))
+  const hasFiredTimers = (isTimerCheckDue || !canTakeMessage) &&
+    (yield* checkTimers(server, tx, consumer, canTakeMessage))
   recordTimerCheck(tx, consumer, hasFiredTimers)
   if (hasFiredTimers) return CONTINUE
 
+  // `server.tuid` is an error if the definition cannot decode the server's id.
   // Breaking a lock and rejecting a message can call the dead-letter handler, which needs the tuid.
   if ((isLocked || !isEmpty) && server.tuid instanceof UnreadableState) return yield* Effect.fail(server.tuid)
   if (isLocked) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
@@ -112,6 +120,7 @@ const processItems = Effect.fnUntracedEager(function*(
   if (!tryAcquireLockPermit(tx, consumer, first.success)) return { _tag: "NoLockPermit" }
   recordQueueWait(server, tx, Result.getOrThrow(envelopeAt(0)))
 
+  /** Returns the message at `index`, or `undefined` to end the batch before it. */
   const next = (index: number): Delivery | undefined => {
     const item = items[index]
     if (item === undefined) return undefined
@@ -127,12 +136,13 @@ const processItems = Effect.fnUntracedEager(function*(
   const batch = yield* applyMessages(server, tx, context, header, source, consumer)
   const count = batch.applied.length
   dequeue(server, tx, items.slice(0, count), envelopeAt)
-  const { acquired, applied } = yield* finishTransaction(batch)
+  const { acquired: acquiredLock, applied } = yield* finishTransaction(batch)
   const isDrained = head.isEnd && count === head.items.length
-  server.hasBacklog = !isDrained || acquired !== undefined
+  server.hasBacklog = !isDrained || acquiredLock !== undefined
+  // The ready marker tells hosts that the server has work. Clearing it now saves a batch that finds nothing.
   const isMarkerCleared = !server.hasBacklog && consumer.mayClearMarker &&
     (yield* tryClearReadyMarker(server, tx, true))
-  return { _tag: "Processed", applied, acquired, isDrained, isMarkerCleared }
+  return { _tag: "Processed", applied, acquired: acquiredLock, isDrained, isMarkerCleared }
 })
 
 /**
@@ -156,16 +166,14 @@ const dequeue = (
   if (occupancy !== undefined) tx.onCommit.unshift(() => occupancy.recordStored(occupancy.stored - items.length))
 }
 
-/**
- * Ends a batch that found no message. A started server watches its queue. A hosted one clears its ready marker, the key
- * that tells hosts that it has work.
- */
+/** Ends a batch that found no message. A started server watches its queue. A hosted one clears its ready marker. */
 const becomeIdle = (server: ServerInstance, tx: Attempt, consumer: ConsumerState): Effect.Effect<BatchResult> => {
   resetGauges(server)
   if (server.runsOnHostOrGuest) {
     const isCleared = consumer.mayClearMarker ? tryClearReadyMarker(server, tx, false) : Effect.succeed(false)
     return Effect.mapEager(isCleared, toEmptyResult)
   }
+  // Every enqueue changes the counter `push`.
   consumer.watchLoop?.watch(tx, server.keys.push)
   return Effect.succeed({ _tag: "Idle", dueMillis: millisUntilNextTimer(server, consumer, tx.timeMillis) })
 }

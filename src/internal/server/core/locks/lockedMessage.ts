@@ -30,11 +30,11 @@ export const messageOfLock = (lock: ServerLock): FailedMessage =>
 
 /** Stores a message under the lock token while its locked handler runs. */
 export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void =>
-  Chunks.write(tx, keys.lockMessage(token), message)
+  Chunks.write(tx, keys.lockedMessageKey(token), message)
 
 /** Deletes the message stored under a lock, after it has been handled. */
 export const clearLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void =>
-  Chunks.clear(tx, keys.lockMessage(token))
+  Chunks.clear(tx, keys.lockedMessageKey(token))
 
 /** Writes the header without its lock, which fences the lock's owner. */
 export const clearLock = (tx: Attempt, keys: ServerKeys, header: ServerHeader): void => {
@@ -60,7 +60,7 @@ export const endLock = (
     // A priority call is not stored, so no later handling clears its waiting marker, and its process may have crashed.
     return kind === "call" ? Effect.as(scheduleMarkerExpiry(tx, keys, millis), undefined) : Effect.undefined
   }
-  return Effect.flatMap(Chunks.read(tx, keys.lockMessage(token)), (stored) => {
+  return Effect.flatMap(Chunks.read(tx, keys.lockedMessageKey(token)), (stored) => {
     if (stored === undefined) return Effect.undefined
     clearLockedMessage(tx, keys, token)
     const next = verdict ?? { attempts: lock.attempts, fate: "retry" }

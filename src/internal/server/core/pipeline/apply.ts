@@ -1,18 +1,18 @@
 /**
- * The message pipeline. Every handler runs here, whether its message comes from the queue, bypasses it (an inline call,
- * or a priority or info message), commits the outcome of a locked handler, or is a `callTx`. A caller runs
- * `applyMessages` and then `finishTransaction`. This module has the loop over a batch, and `applyMessage.ts` has the
- * steps for one message.
+ * Runs the handlers of a batch of messages, one after the other, in one transaction. Every kind of message takes this
+ * path, so that all get the same checks: queued messages, inline and priority calls, `callTx`, and the outcome of a
+ * locked handler. A `MessageSource` supplies the messages. The caller then runs `finishTransaction`, which writes the
+ * new state. `applyMessage.ts` has the steps for one message.
  *
  * Owner: one transaction attempt.
  *
  * 1. Messages are applied in order. Each receives the state after the previous message, as it would be read from the
  *    store. Its id and random numbers do not depend on the batch.
  * 2. A message that stops, terminates or locks the server is the last of its batch.
- * 3. A failure aborts the transaction, and nothing is rolled back selectively. If the batch has several messages, its
- *    source runs a shorter batch at once (`batchSize.ts`), until the failing message is the first. The exception is a
- *    queue with a fixed batch size (`consumeK`): an ordinary crash is recorded against its message at once, wherever
- *    that is in the batch (`isRecordedMidBatch` in `core/consumer/turn.ts`).
+ * 3. A failure aborts the whole transaction. So that the earlier messages still commit, the source at once runs a
+ *    shorter batch (`batchSize.ts`), until the failing message is the first. If the application has fixed the size of
+ *    a queue's batches (`consumeK`), an ordinary crash is instead recorded against its message at once, wherever that
+ *    is in the batch (`isRecordedMidBatch` in `core/consumer/turn.ts`).
  * 4. Unless the application chose the batch size with `consumeK`, a batch behaves like a sequence of single messages:
  *    no handler receives a state that violates the schema, and a queued message with ordinary actions (side effects
  *    that run right after the commit) ends the batch.
@@ -42,7 +42,8 @@ import { type AppliedMessage, type Batch, type Delivery, type MessageSource } fr
 
 /**
  * Applies the messages of `source`, which must have at least one. `stored` is the server's header, its state if that is
- * already loaded, or `undefined` for a new server.
+ * already loaded, or `undefined` for a new server. `progress` records how far the batch has got, so that the caller can
+ * tell which message, if any, has caused a failure.
  */
 export const applyMessages = (
   server: ServerInstance,
@@ -56,11 +57,13 @@ export const applyMessages = (
   const invoker = new HandlerInvoker(server, tx, context)
   const first = source.next(0)!
   progress.beginAttempt(invoker, first.input)
+  // Loading a stored state can exceed a limit of the store, which is then no message's fault.
   progress.isInStateTransfer = stored !== undefined
-  // An `init` that has tried a side effect must not run again for the same message.
+  // An impure `init`, which has tried a side effect, must not run again for the same message. Its crash is repeated.
   const earlierCrash = stored === undefined ? recallImpure(server, first.input) : undefined
   if (earlierCrash !== undefined) return Effect.fail(earlierCrash)
   setCurrentServer(tx, server)
+  // If the first message of a new server is dropped, the writes of `init` are undone (`repeatWithoutInit`).
   const undoInit = stored === undefined && mayChangeNothing(server, first) ? tx.savepoint() : undefined
   const run = (loaded: LoadedRecord) => {
     progress.isInStateTransfer = false
@@ -82,11 +85,12 @@ export const applyMessages = (
     // A look-ahead is a trial run that only prefetches what the handlers read.
     return applyAll(withLookAhead(batch, applyMessages), first, undoInit)
   }
+  // The ids that `init` generates derive from the first message, so a retry generates the same ones.
   if (stored === undefined) tx.identities = new IdentitySource(first.input.id, `init ${first.lockCount ?? 0}`)
   const isLoaded = stored !== undefined && "header" in stored
   const applied = isLoaded ? run(stored) : Effect.flatMapEager(loadOrInit(server, tx, invoker, stored), run)
   const checked = crashOnDefect(progress, applied)
-  // The release of a lock decides itself whether its message runs again.
+  // An impure handler is remembered, so that it does not run again. The release of a lock decides that itself.
   return tx.isLookAhead || source.kind === "lock" ? checked : rememberingImpure(server, progress, checked)
 }
 
@@ -100,7 +104,7 @@ const applyAll = Effect.fnUntracedEager(function*(
   startTimeLimit(batch)
   for (let delivery: Delivery | undefined = first; delivery !== undefined; delivery = source.next(applied.length)) {
     const previous = applied.at(-1)
-    const mayStart = previous === undefined || (hasRoomForMessage(batch) && tryCarryState(batch, previous))
+    const mayStart = previous === undefined || (hasRoomForMessage(batch) && tryPassStateOn(batch, previous))
     if (!mayStart) break
     const wait = waitForCpu(batch)
     if (wait !== undefined) yield* wait
@@ -124,9 +128,10 @@ const applyAll = Effect.fnUntracedEager(function*(
 })
 
 /** Converts the state after `previous` to what the store would return. Returns whether another message may receive it. */
-const tryCarryState = ({ loaded, normalize, server, source }: Batch, previous: AppliedMessage): boolean => {
+const tryPassStateOn = ({ loaded, normalize, server, source }: Batch, previous: AppliedMessage): boolean => {
   const normalized = normalize(previous.state)
-  // `finishTransaction` rejects an invalid state, unless a later message of a `consumeK` batch repairs it.
+  // An invalid state ends the batch, and `finishTransaction` rejects it. A batch with `consumeK` is not "adaptive" and
+  // goes on, because a later message may repair the state.
   if (normalized !== undefined) previous.state = normalized.value
   else if (isAdaptive(server, source)) return false
   // A state over the size limit ends the batch, so that the size check sees each message's change separately.

@@ -23,7 +23,7 @@ import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import type { Applicant } from "./applicant.ts"
 import { CALL_POLICY, type HostLoad } from "./hostLoad.ts"
-import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./ticket.ts"
+import { type Permits, type ProcessLoad, type ServerCalls, Ticket } from "./ticket.ts"
 
 /** The maximum lets one full batch wait while another runs. */
 const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
@@ -85,7 +85,7 @@ interface Lane {
   readonly waiting: LinkedList<Applicant>
 }
 
-export class ServerLine implements TicketIssuer {
+export class ServerLine implements ServerCalls {
   readonly keys: ServerKeys
   /** The sent calls that are in the server's stored queue. A ticket holds the permits of one sent call. */
   readonly queued = new LinkedList<Ticket>()
@@ -112,7 +112,7 @@ export class ServerLine implements TicketIssuer {
     return this.keys.ref.shard
   }
 
-  get isReviewed(): boolean {
+  get areQueuesChecked(): boolean {
     return this.#group.isReviewing && this.#group.waitingCount > 0
   }
 
@@ -152,7 +152,7 @@ export class ServerLine implements TicketIssuer {
 
   adaptLimit(ticket: Ticket, slowness: number): void {
     const { limit, waiting } = this.#laneOf(ticket)
-    limit.adapt(slowness, ticket.lanePosition, waiting.first === undefined ? "met" : "waiting")
+    limit.adapt(slowness, ticket.positionInLimit, waiting.first === undefined ? "met" : "waiting")
   }
 
   #laneOf({ locks }: Applicant | Ticket): Lane {

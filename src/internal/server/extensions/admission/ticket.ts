@@ -1,8 +1,12 @@
 /**
- * A ticket is an admitted call's share of the three limits on concurrent calls: those of its process, of its
- * definition's hosts and of its server (`admission.ts`). It returns each share when the call no longer causes load
- * there, such as that of the process once the call is enqueued. It also reports how long the call took, to which the
- * limits adapt.
+ * A ticket is a call's permission to be sent. Without a limit on unanswered calls, a burst would fill the queues, and
+ * every call would time out before its turn (`admission.ts`). A ticket counts against three limits:
+ *
+ * - that of its process (`processPermit`), until the call is enqueued or handled;
+ * - that of its definition's hosts (`hostPermit`), while the call may be waiting for a busy host;
+ * - that of its server (`ServerCalls`), until the call is handled.
+ *
+ * The ticket also reports how slow the call was, to which those limits adapt.
  *
  * Owner: the call. If its caller leaves, the ticket stays with the transaction or the queued message that remains, because
  * that work is still load.
@@ -20,7 +24,7 @@ const MIN_SLOW_MILLIS = 250
  * A call with a higher `position` may be slow merely because it waits behind other calls to its server. Its slowness
  * therefore lowers only its server's limit.
  */
-const MAX_TELLING_POSITION = 4
+const MAX_POSITION_FOR_SHARED_LIMITS = 4
 
 /** `slowness` is the time of a call, divided by the time from which it counts as slow. */
 const isSlow = (slowness: number | undefined): boolean => slowness !== undefined && slowness > 1
@@ -34,13 +38,13 @@ export interface ProcessLoad {
   readonly store: { readonly failureMillis: number } | undefined
 }
 
-/** The part of a `ServerLine` that its tickets use. A line is the calls of one tenant layer to one server. */
-export interface TicketIssuer {
+/** The calls of one tenant layer to one server, with that server's limits. `ServerLine` implements it. */
+export interface ServerCalls {
   readonly process: ProcessLoad
   /** The server's shard. All servers of a shard have the same host. */
   readonly shard: number
   /** Whether `queuedCalls.ts` is reading the queues, and so will notice when an abandoned call has left its queue. */
-  readonly isReviewed: boolean
+  readonly areQueuesChecked: boolean
   addQueued(ticket: Ticket): ListNode<Ticket>
   remove(ticket: Ticket, slowness: number | undefined): void
   /** Adapts the server's limit against which the ticket counts. */
@@ -57,16 +61,18 @@ export class Ticket implements Calls.Ticket {
   readonly sentMillis: number
   /** Number of calls of this process that the server had when this one was sent, including itself. */
   readonly position: number
-  /** The same among the calls that share its limit: those that may lock, or those that may not. */
-  readonly lanePosition: number
+  /** The same among the calls that share its limit. A server has one for calls that may lock, and one for others. */
+  readonly positionInLimit: number
+  /** Whether the call may lock its server. */
   readonly locks: boolean
   /** The ticket's place among the queued calls of its server, once the call is enqueued. */
   queued: { readonly node: ListNode<Ticket>; readonly millis: number } | undefined
   /** Whether this process tries to handle the call itself, without being a host (`layerInline`). */
   isGuest = false
+  /** Whether the caller has left. */
   isAbandoned = false
   isReleased = false
-  readonly #line: TicketIssuer
+  readonly #serverCalls: ServerCalls
   readonly #permits: Permits
   readonly #slowMillis: number
   #isInTransaction = false
@@ -74,18 +80,18 @@ export class Ticket implements Calls.Ticket {
   #queuedSlowness: number | undefined
 
   constructor(
-    line: TicketIssuer,
+    serverCalls: ServerCalls,
     permits: Permits,
     position: number,
-    lanePosition: number,
+    positionInLimit: number,
     { locks, timeoutMillis }: { readonly locks: boolean; readonly timeoutMillis: number }
   ) {
-    this.#line = line
+    this.#serverCalls = serverCalls
     this.#permits = permits
     this.position = position
-    this.lanePosition = lanePosition
+    this.positionInLimit = positionInLimit
     this.locks = locks
-    this.sentMillis = line.process.now()
+    this.sentMillis = serverCalls.process.now()
     this.#slowMillis = Math.max(MIN_SLOW_MILLIS, Math.min(SLOW_MILLIS, timeoutMillis / 2))
   }
 
@@ -93,9 +99,12 @@ export class Ticket implements Calls.Ticket {
     return this.#permits.hostPermit.status === "held"
   }
 
-  /** Whether the answers to other calls show that this queued call does not wait for a busy host. */
+  /**
+   * Whether this queued call waits for something other than a busy host, such as a lock. A busy host keeps answering,
+   * and does so in order.
+   */
   get isPassedOver(): boolean {
-    return this.#permits.host.hasPassedOver(this.#line.shard, this.queued!.millis)
+    return this.#permits.host.hasPassedOver(this.#serverCalls.shard, this.queued!.millis)
   }
 
   enterTransaction(): void {
@@ -109,24 +118,24 @@ export class Ticket implements Calls.Ticket {
 
   /** Records that the call is in its server's queue, where it is no longer the work of this process. */
   onEnqueued(): void {
-    const { process } = this.#line
+    const { process } = this.#serverCalls
     // Finding the queued calls that are stuck depends on elapsed time. A manual clock may never advance, so the ticket
     // is released at once.
     if (process.store === undefined) return this.release()
     if (this.isReleased || this.queued !== undefined) return
-    this.queued = { node: this.#line.addQueued(this), millis: process.now() }
+    this.queued = { node: this.#serverCalls.addQueued(this), millis: process.now() }
     this.#releasePermit(process.pool, this.#permits.processPermit, this.#slowness())
   }
 
   onHandled(): void {
     if (this.isReleased) return
     const wasOvertaken = this.queued !== undefined &&
-      this.#permits.host.hasAnsweredLater(this.#line.shard, this.queued.millis)
+      this.#permits.host.hasAnsweredLater(this.#serverCalls.shard, this.queued.millis)
     // The host has answered a later call first. This call has thus waited for something other than its host, so it must
-    // not lower the limit of its definition.
+    // not lower the limit of the hosts.
     if (wasOvertaken && isSlow(this.#slowness())) this.releaseHost()
     const isFromHost = !this.isGuest || this.queued !== undefined
-    if (isFromHost) this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
+    if (isFromHost) this.#permits.host.recordAnswer(this.#serverCalls.shard, this.sentMillis)
     const slowness = this.#slowness()
     this.#release(slowness)
     this.#permits.host.onHandled(this.#permits.hostPermit, slowness)
@@ -141,7 +150,7 @@ export class Ticket implements Calls.Ticket {
   /** Records that the call was found to have left the queue. It may have done so long ago. */
   onDequeued(): void {
     const slowness = this.#slowness()
-    this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
+    this.#permits.host.recordAnswer(this.#serverCalls.shard, this.sentMillis)
     this.#release(isSlow(slowness) ? this.#queuedSlowness : slowness)
   }
 
@@ -150,12 +159,12 @@ export class Ticket implements Calls.Ticket {
     this.isAbandoned = true
     // Behind a slow locked handler, every call can time out, so that no answer ever lowers the limit.
     const slowness = this.#slowness()
-    if (this.locks && isSlow(slowness)) this.#line.adaptLimit(this, slowness!)
-    const isStillLoad = this.queued === undefined ? this.#isInTransaction : this.#line.isReviewed
+    if (this.locks && isSlow(slowness)) this.#serverCalls.adaptLimit(this, slowness!)
+    const isStillLoad = this.queued === undefined ? this.#isInTransaction : this.#serverCalls.areQueuesChecked
     if (!isStillLoad) this.release()
   }
 
-  /** Stops counting the call against the limit of its definition. It still counts against that of its server. */
+  /** Stops counting the call against the limit of the hosts. It still counts against that of its server. */
   releaseHost(): void {
     this.#permits.host.pool.release(this.#permits.hostPermit)
   }
@@ -167,7 +176,7 @@ export class Ticket implements Calls.Ticket {
 
   /** Returns the call's slowness so far, or `undefined` if that says nothing about the load, as after a store failure. */
   #slowness(): number | undefined {
-    const { now, store } = this.#line.process
+    const { now, store } = this.#serverCalls.process
     if (this.isReleased || store === undefined || store.failureMillis >= this.sentMillis) return undefined
     return (now() - this.sentMillis) / this.#slowMillis
   }
@@ -176,13 +185,13 @@ export class Ticket implements Calls.Ticket {
     if (this.isReleased) return
     this.isReleased = true
     const { host, hostPermit, processPermit } = this.#permits
-    this.#releasePermit(this.#line.process.pool, processPermit, slowness)
+    this.#releasePermit(this.#serverCalls.process.pool, processPermit, slowness)
     this.#releasePermit(host.pool, hostPermit, slowness)
-    this.#line.remove(this, slowness)
+    this.#serverCalls.remove(this, slowness)
   }
 
   #releasePermit(pool: PermitPool, permit: PoolPermit, slowness: number | undefined): void {
-    const mayBeDueToServer = isSlow(slowness) && this.position > MAX_TELLING_POSITION
+    const mayBeDueToServer = isSlow(slowness) && this.position > MAX_POSITION_FOR_SHARED_LIMITS
     if (slowness !== undefined && !mayBeDueToServer) pool.adapt(permit, slowness)
     pool.release(permit)
   }

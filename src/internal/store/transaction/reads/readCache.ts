@@ -7,8 +7,9 @@
  * 1. The cache holds what the store returned. The attempt applies its own writes and adds the read conflicts.
  * 2. A range read shows all rows up to its last row, or up to the end of the range if it has fewer rows than its limit.
  *    `#spans` holds those parts. None contains another, so sorting them by `low` also sorts them by `high`.
- * 3. Identical reads in flight share one request. It belongs to none of the readers, because a reader can be
- *    interrupted or parked (`exclusiveSection.ts`) while another one waits.
+ * 3. Identical reads in flight share one request. It belongs to none of the readers, because one of them can be
+ *    interrupted while another waits. It can also be paused while a `callTx` has the transaction to itself
+ *    (`exclusiveSection.ts`).
  * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so
  *    that the store ends a body that keeps reading the same key.
  */
@@ -38,12 +39,12 @@ const MAX_BYTES = 16_000_000
 /** An estimate of the memory that a row or a read occupies beside its key and value. */
 const OVERHEAD_BYTES = 200
 
-/** A read with a larger result is left out of `log`, because repeating it in vain would cost more than a round trip. */
+/** A larger result is left out of `log`, because prefetching it in vain would cost more than a round trip. */
 const MAX_LOGGED_BYTES = 100_000
 
 type Rows = ReadonlyArray<KeyValue>
 
-/** All rows from `low` (inclusive) to `high` (exclusive), in ascending order. */
+/** All rows from `low` (inclusive) to `high` (exclusive), in ascending order. Both are keys as latin1 strings. */
 interface Span {
   readonly low: string
   readonly high: string
@@ -51,18 +52,18 @@ interface Span {
 }
 
 /** A read in flight. It is sent when its first reader starts or runs it. */
-class Flight<A> extends StartableRead<A, BackendError> {
+class SharedRead<A> extends StartableRead<A, BackendError> {
   readonly #cache: ReadCache
-  readonly #keep: (result: A) => void
+  readonly #addToCache: (result: A) => void
   readonly #result = Deferred.makeUnsafe<A, BackendError>()
   #unsent: Effect.Effect<A, BackendError> | undefined
   #fiber: Fiber.Fiber<A, BackendError> | undefined
 
-  constructor(cache: ReadCache, read: Effect.Effect<A, BackendError>, keep: (result: A) => void) {
+  constructor(cache: ReadCache, read: Effect.Effect<A, BackendError>, addToCache: (result: A) => void) {
     super()
     this.#cache = cache
     this.#unsent = read
-    this.#keep = keep
+    this.#addToCache = addToCache
   }
 
   start(context: Context.Context<never>): void {
@@ -70,7 +71,7 @@ class Flight<A> extends StartableRead<A, BackendError> {
     if (read === undefined) return
     this.#unsent = undefined
     const respond = (exit: Exit.Exit<A, BackendError>) => {
-      if (Exit.isSuccess(exit)) this.#keep(exit.value)
+      if (Exit.isSuccess(exit)) this.#addToCache(exit.value)
       Deferred.doneUnsafe(this.#result, exit)
     }
     if (read instanceof CallbackRead) {
@@ -111,9 +112,9 @@ const idOf = ({ limit, reverse }: RangeRead, low: string, high: string): string 
 const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)
 
 export class ReadCache {
-  /** The reads that went to the store. Another attempt can pass them to `prefetch`. */
+  /** The reads that went to the store. A retry will probably repeat them, so it can prefetch them all at once. */
   log: Array<Read> = []
-  /** The context outside the transaction's body, in which reads run, so that parking a reader does not park them. */
+  /** The context outside the transaction's body, in which reads run, so that they go on while a reader is paused. */
   context: Context.Context<never> | undefined
   /** Whether the cache has been emptied because it exceeded `MAX_BYTES`. */
   hasOverflowed = false
@@ -125,7 +126,7 @@ export class ReadCache {
   #spans: Array<Span> = []
   #bytes = 0
   #version: bigint | undefined
-  #inFlight: Map<string, Flight<any>> | undefined
+  #inFlight: Map<string, SharedRead<any>> | undefined
 
   constructor(driver: DriverTransaction, startMillis: number) {
     this.#driver = driver
@@ -139,16 +140,16 @@ export class ReadCache {
     })
   }
 
-  get(key: Uint8Array, text = toLatin1(key)): Effect.Effect<Uint8Array | undefined, BackendError> {
-    if (this.#values.has(text) && this.#isUsable) return Effect.succeed(this.#values.get(text))
-    const span = this.#spanAt(text)
+  get(key: Uint8Array, latin1Key = toLatin1(key)): Effect.Effect<Uint8Array | undefined, BackendError> {
+    if (this.#values.has(latin1Key) && this.#isWithinTimeLimit) return Effect.succeed(this.#values.get(latin1Key))
+    const span = this.#spanAt(latin1Key)
     if (span !== undefined) {
-      const row = span.rows[rowsBefore(span, text)]
-      return Effect.succeed(row !== undefined && toLatin1(row.key) === text ? row.value : undefined)
+      const row = span.rows[rowsBefore(span, latin1Key)]
+      return Effect.succeed(row !== undefined && toLatin1(row.key) === latin1Key ? row.value : undefined)
     }
-    return this.#fetch(text, () => this.#driver.get(key), (value) => {
-      this.#admit(key, OVERHEAD_BYTES + key.length + (value?.length ?? 0))
-      this.#values.set(text, value)
+    return this.#fetch(latin1Key, () => this.#driver.get(key), (value) => {
+      this.#recordResult(key, OVERHEAD_BYTES + key.length + (value?.length ?? 0))
+      this.#values.set(latin1Key, value)
     })
   }
 
@@ -173,11 +174,11 @@ export class ReadCache {
   }
 
   close(): void {
-    this.#inFlight?.forEach((flight) => flight.interrupt())
+    this.#inFlight?.forEach((read) => read.interrupt())
   }
 
   /** False after the time limit of a transaction, so that the store ends a body that keeps reading the same key. */
-  get #isUsable(): boolean {
+  get #isWithinTimeLimit(): boolean {
     return this.context === undefined ||
       Context.get(this.context, Clock.Clock).currentTimeMillisUnsafe() - this.#startMillis <= TRANSACTION_LIMIT_MILLIS
   }
@@ -187,7 +188,7 @@ export class ReadCache {
     const spans = this.#spans
     if (spans.length === 0) return undefined
     const span = spans[countBefore(spans, ({ low }) => low <= key) - 1]
-    return span !== undefined && key < span.high && this.#isUsable ? span : undefined
+    return span !== undefined && key < span.high && this.#isWithinTimeLimit ? span : undefined
   }
 
   /** Returns the span that contains the keys just below `key`, with which a reverse read begins. */
@@ -195,7 +196,7 @@ export class ReadCache {
     const spans = this.#spans
     if (spans.length === 0) return undefined
     const span = spans[countBefore(spans, ({ low }) => low < key) - 1]
-    return span !== undefined && key <= span.high && this.#isUsable ? span : undefined
+    return span !== undefined && key <= span.high && this.#isWithinTimeLimit ? span : undefined
   }
 
   /** Caches the part of a range that a read has covered. No span in `#spans` may contain another. */
@@ -205,7 +206,7 @@ export class ReadCache {
       this.fetchedBytes += bytes
       return
     }
-    this.#admit(read, OVERHEAD_BYTES + low.length + high.length + bytes)
+    this.#recordResult(read, OVERHEAD_BYTES + low.length + high.length + bytes)
     if (rows.length >= read.limit) {
       const last = toLatin1(rows.at(-1)!.key)
       if (read.reverse) low = last
@@ -220,8 +221,8 @@ export class ReadCache {
     spans.splice(from, contained, { low, high, rows: read.reverse ? rows.toReversed() : rows })
   }
 
-  /** Makes room for the result of a read. */
-  #admit(read: Read, bytes: number): void {
+  /** Counts the size of a result, empties the cache if the result does not fit, and adds the read to `log`. */
+  #recordResult(read: Read, bytes: number): void {
     this.#bytes += bytes
     this.fetchedBytes += bytes
     if (this.#bytes > MAX_BYTES) {
@@ -238,21 +239,21 @@ export class ReadCache {
   #fetch<A>(
     id: string,
     send: () => Effect.Effect<A, BackendError>,
-    keep: (result: A) => void
+    addToCache: (result: A) => void
   ): Effect.Effect<A, BackendError> {
     const shared = this.#inFlight?.get(id)
     if (shared !== undefined) return shared
     const read = evaluateEager(send())
     if (isResolved(read)) {
-      keep(read.value)
+      addToCache(read.value)
       return read
     }
     this.#inFlight ??= new Map()
-    const flight = new Flight(this, read, (result) => {
+    const sharedRead = new SharedRead(this, read, (result) => {
       this.#inFlight!.delete(id)
-      keep(result)
+      addToCache(result)
     })
-    this.#inFlight.set(id, flight)
-    return flight
+    this.#inFlight.set(id, sharedRead)
+    return sharedRead
   }
 }

@@ -134,7 +134,7 @@ export const checkServer = Effect.fnUntraced(function*(
  */
 const checkLock = ({ findings, header, keys, rowsOf }: ServerSnapshot): void => {
   // `attempts` is `undefined` if the lock's message has bypassed the queue. Such a message is not stored.
-  const key = header?.lock?.attempts === undefined ? undefined : keys.lockMessage(header.lock.token)
+  const key = header?.lock?.attempts === undefined ? undefined : keys.lockedMessageKey(header.lock.token)
   const rows = rowsOf(LockedMessages)
   const current = rows.filter(({ rawKey }) => key !== undefined && inSubtree(rawKey, key))
   if (current.length < rows.length) {

@@ -299,7 +299,7 @@ export const listIdempotencyKeys = Effect.fnUntraced(function*(input: Omit<Input
 /** Reads the message that holds the lock. */
 const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header.ServerLock) =>
   Effect.map(
-    Chunks.read(context.tx, context.keys.lockMessage(token), "snapshot"),
+    Chunks.read(context.tx, context.keys.lockedMessageKey(token), "snapshot"),
     (stored): MessageRow | undefined =>
       stored && { id: Bytes.toHex(token), ...decodeMessage(context, stored.bytes), attempts }
   )
