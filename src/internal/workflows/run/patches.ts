@@ -87,10 +87,9 @@ export class Patches {
 
   /** Names a deprecated patch that may be the reason why the replay does not follow its history. */
   describePassed(): string | undefined {
-    return this.#deprecatedWithoutMarker &&
-      `${
-          formatEvent(this.#deprecatedWithoutMarker)
-        } is deprecated, but the execution may have taken its old code. Restore the old ` +
+    const key = this.#deprecatedWithoutMarker
+    return key &&
+      `${formatEvent(key)} is deprecated, but the execution may have taken its old code. Restore the old ` +
         "code, and call DgenWorkflow.patched again instead of deprecatePatch"
   }
 
