@@ -1,7 +1,10 @@
 /**
- * The bridge of `DgenPromise.shared`, which passes each operation to the runtime of the newest code. A development
- * server evaluates a module again at each reload, and would otherwise leave one more runtime running old handlers each
- * time. A `Slot` is the process-wide entry for one name, and a `Generation` is one build of its layer.
+ * Implements `DgenPromise.shared`, which keeps one runtime for each name in a process. A development server evaluates a
+ * module again at each reload. Each evaluation would otherwise build another runtime, and leave the old one running old
+ * handlers.
+ *
+ * A `Bridge` runs effects as promises on one built layer (`bridge.ts`). The bridge of this file passes each operation
+ * on to that of the newest code. The first operation after a reload closes the old layer and builds the new one.
  *
  * Owner: the process, until `dispose`.
  *
@@ -32,13 +35,16 @@ const CLOSE_WAIT_MILLIS = 500
 /** Rejects if `abandoned` completes before the layer is built. */
 type Build = (abandoned: Effect.Effect<void>) => Promise<Bridge>
 
+/** One build of the layer, with the operations that are using it. */
 interface Generation {
   readonly build: Build
   readonly bridge: Promise<Bridge>
   readonly operations: WaitGroup
+  /** Opens when a reload or a disposal no longer waits for this build (3). */
   readonly abandoned: Latch.Latch
 }
 
+/** What the process keeps for one name. `build` is that of the newest code. */
 interface Slot {
   build: Build
   current?: Generation | undefined
@@ -128,6 +134,7 @@ export const makeSharedBridge = (name: string, build: Build): Bridge => {
     ? existing
     : { build, previousDisposal: existing?.disposal?.catch(constUndefined) }
   slots.set(name, slot)
+  // In production, a second call with the same name is not a reload, and shares the first one's layer.
   // @effect-diagnostics-next-line processEnv:off
   if (process.env.NODE_ENV !== "production") slot.build = build
   return {

@@ -1,6 +1,10 @@
 /**
- * Runs the fibers of a worker's handlers in the time slices of the process (`scheduler.ts`). If hundreds of handlers start
- * or wake up together and each computes for a moment, they would otherwise block the event loop until their leases expire.
+ * Keeps a worker's job handlers from blocking the event loop. If hundreds of handlers start or wake up together and
+ * each computes for a moment, no timer or socket would be served until their leases had expired.
+ *
+ * The process allows fibers a short time in each iteration of the event loop, a _time slice_ (`WorkScheduler`).
+ * Effect's own scheduler knows nothing of that. This one wraps it, and makes the fibers of handlers wait for the next
+ * time slice.
  *
  * Owner: one instance per worker, as the Effect `Scheduler` of its handlers. It has no fiber while its queues are empty.
  *
@@ -75,12 +79,20 @@ export class HandlerScheduler implements Scheduler.Scheduler {
   }
 
   readonly executionMode = "async"
+  /** The application's scheduler, which this one wraps. */
   readonly inner: Scheduler.Scheduler
-  /** Handlers and activities start from their own queues, so that a running one does not wait behind all of them. */
+  /**
+   * The handlers and workflow activities that wait to start. They have their own queues, so that one that is already
+   * running does not wait behind all of them.
+   */
   readonly starts: Record<SharedClass, TaskQueue>
+  /** The fibers that have started, have waited for something, and are ready to continue. */
   readonly continuations: Record<SharedClass, TaskQueue>
-  /** The queue of the fiber that `shouldYield` has just stopped. Effect schedules its continuation next. */
-  #yieldingTo: TaskQueue | undefined
+  /**
+   * Effect calls `scheduleTask` right after `shouldYield` has returned true, but does not say for which fiber. This
+   * field passes on the queue of that fiber.
+   */
+  #queueForNextTask: TaskQueue | undefined
 
   constructor(scheduler: WorkScheduler, context: Context.Context<never>) {
     this.inner = unwrapScheduler(Context.get(context, Scheduler.Scheduler))
@@ -94,11 +106,14 @@ export class HandlerScheduler implements Scheduler.Scheduler {
     return Math.max(...queues.map((queue) => queue.delayMillis))
   }
 
+  /**
+   * Effect asks this before a fiber's operations. It stops a fiber that is just resuming, if the time slice is used up.
+   */
   shouldYield(fiber: AnyFiber): boolean {
     if (!isResuming(fiber) || isBeingInterrupted(fiber)) return this.inner.shouldYield(fiber)
     const workClass = fiber.getRef(CurrentWorkClass)
     if (isForeground(workClass) || !this.continuations[workClass].mustWait) return false
-    this.#yieldingTo = this.continuations[workClass]
+    this.#queueForNextTask = this.continuations[workClass]
     return true
   }
 
@@ -108,9 +123,10 @@ export class HandlerScheduler implements Scheduler.Scheduler {
     return {
       flush: () => inner.flush(),
       scheduleTask: (task, priority) => {
-        const queue = this.#yieldingTo
-        this.#yieldingTo = undefined
+        const queue = this.#queueForNextTask
+        this.#queueForNextTask = undefined
         if (queue !== undefined) queue.push(task)
+        // Any other task, such as the start of a forked fiber, has no known class and counts as background work.
         else inner.scheduleTask(() => background.mustWait ? background.push(task) : task(), priority)
       }
     }

@@ -1,12 +1,13 @@
 /**
- * A _claim_ is a transaction that leases due jobs, and a _scan_ is its pass over them: it reads the jobs that
- * `selection.ts` chooses, starts those that can run, and gets the others out of the way.
+ * The main step of a claim, the transaction in which a worker leases due jobs. `selection.ts` chooses entries from the
+ * queues. The scan reads their jobs, starts those that can run, and moves the others out of the way. Otherwise one
+ * damaged or undecodable job at the head of a queue would block all jobs behind it.
  *
- * Each concurrency key (a _key_ below), such as a customer's id, has its own queue. A queue is divided into _lanes_,
- * such as new and retried jobs, and a _level_ is one priority of one lane. A stored _marker_ tells claims that a level
- * may have due jobs. A _visit_ is the scan's view of one queue and its limits. At its end, the scan removes the markers
- * of the levels without due jobs, and _holds_ the keys that are at a limit: it takes their markers away until the limit
- * has room (`storage/readyKeys.ts`). Later claims would otherwise visit these keys in vain.
+ * Each concurrency key, such as a customer's id, has its own queue, which is divided into lanes, such as new and
+ * retried jobs. A claim cannot read all queues, so stored _markers_ say which may have due jobs
+ * (`storage/readyKeys.ts`). At its end, the scan removes the markers behind which it found none. It also _holds_ each
+ * key that is at a limit: it takes the key's markers away until the limit has room. Later claims would otherwise read
+ * these queues in vain.
  *
  * Owner: one transaction attempt.
  *
@@ -14,9 +15,9 @@
  *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
  * 2. A job with undecodable data is postponed and eventually becomes dead, so it does not block its queue. A job with a
  *    damaged row is skipped. A queue entry that matches no row is cleared (`storage/indexes.ts`).
- * 3. A job whose leases keep expiring is a _suspect_: it may be crashing its process. The worker's `isolator` keeps
- *    suspects apart by _holding back_ jobs (`claim/poisonIsolation.ts`), which is unrelated to holding a key. A
- *    held-back job whose last lease has expired moves to the lane of suspects. Any other ends the scan of its lane.
+ * 3. A job whose leases keep expiring is a _suspect_: it may be crashing its process. To keep suspects apart from other
+ *    jobs, the worker's `isolator` can refuse a job (`claim/poisonIsolation.ts`). A refused job whose last lease has
+ *    expired moves to the lane of suspects. Any other ends the scan of its lane.
  * 4. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
  * 5. A scan that claims fewer jobs than it may has held every key that it found at a limit, so the end of a running job
  *    wakes the workers. A full scan does not hold the keys from which it took jobs, because they often have room again
@@ -52,18 +53,18 @@ const MIN_PAGE_ROWS = 16
 const MAX_SPREAD_ROWS = 640
 
 /** Maximum number of entries that one transaction postpones, clears or leaves. The next scan continues the work. */
-const MAX_DEQUEUED_UNCLAIMED = 200
+const MAX_UNCLAIMED = 200
 
 /**
- * Number of held-back suspects after which a scan gives up their lane. It does not stop at the first, because a suspect
+ * Number of refused suspects after which a scan gives up their lane. It does not stop at the first, because a suspect
  * with fewer lease expiries may still be allowed to run.
  */
-const MAX_HELD_SUSPECTS = 16
+const MAX_REFUSED_SUSPECTS = 16
 
 /** Maximum job data that one transaction claims, in bytes, so that reading it fits in the five-second transaction limit. */
 const MAX_CLAIM_DATA_BYTES = 8_000_000
 
-/** The size of a transaction at which claiming stops. One more job then still fits, even with a long id and concurrency key. */
+/** The size of a transaction at which claiming stops. One more job then still fits, even with a long id and key. */
 const MAX_CLAIM_WRITE_BYTES = 4_000_000
 
 /** The wait of an idle worker before it returns to markers that its scan has had to leave, in milliseconds. */
@@ -113,7 +114,10 @@ export interface ClaimedJob {
   readonly isRoundRobin: boolean
 }
 
-/** Returns the number of entries among which a claim of `count` jobs chooses its batch. */
+/**
+ * Returns the number of entries among which a claim of `count` jobs chooses its batch. `spread` is above 1 after
+ * conflicts with other processes, which all want the first entries.
+ */
 const spreadRows = (spread: number, count: number): number => Math.max(count, Math.min(MAX_SPREAD_ROWS, spread * count))
 
 /** Returns the size of the first page of the jobs without a key. */
@@ -126,7 +130,10 @@ export interface ScanSetup {
   readonly request: ClaimRequest
   readonly attempt: ClaimAttempt
   readonly random: Random.Random
-  /** The queue of the jobs without a key, whose first page has been read. */
+  /**
+   * The queue of the jobs without a key, whose first page has been read. A `QueueVisit` is this scan's position in one
+   * queue, together with that queue's limits.
+   */
   readonly unkeyed: QueueVisit
   /** The recent starts of the whole job type, if it has a rate limit. Its `room` is how many more may start now. */
   readonly typeLog: RateLog | undefined
@@ -147,9 +154,9 @@ export class Scan {
   readonly #declined: DeclinedJobs
   readonly #claimed: Array<ClaimedJob> = []
   readonly #closedLanes = new Set<Lane>()
-  #heldSuspects = 0
+  #refusedSuspects = 0
   /** Number of entries that were postponed, cleared or left to other workers. */
-  #dequeuedUnclaimed = 0
+  #unclaimedCount = 0
   #dataBytes = 0
   /** The chosen jobs, until their data has been prefetched. */
   #idsToPrefetch: Array<Tuple.Element> = []
@@ -174,7 +181,7 @@ export class Scan {
         open: (visit, count) => {
           // Some queues give more than their share, and a second page would cost a round trip.
           const rows = Math.max(spreadRows(claims.spread, count), Math.min(request.limit, 2 * count))
-          return Effect.flatMapEager(visit.cursor.fill(rows + 1), () => this.#spread(visit, count))
+          return Effect.flatMapEager(visit.cursor.fill(rows + 1), () => this.#startAtRandomBatch(visit, count))
         },
         isLaneOpen: (lane) =>
           !this.#closedLanes.has(lane) && (typeLog?.room !== 0 || !isRateLimited(jobScope.model, lane)),
@@ -189,7 +196,7 @@ export class Scan {
   *run(limit: number): Effect.fn.Return<ReadonlyArray<ClaimedJob>> {
     const { jobScope, request, typeLog, unkeyed } = this.#setup
     const { addedEntries } = deferredWrites(jobScope.tx)
-    yield* this.#spread(unkeyed, limit)
+    yield* this.#startAtRandomBatch(unkeyed, limit)
     while (!this.#isFull(limit)) {
       const choices = yield* this.#choose(limit - this.#claimed.length)
       if (choices.length === 0) break
@@ -198,7 +205,7 @@ export class Scan {
       yield* prefetchRows(jobScope, () => this.#idsToPrefetch)
       for (const choice of choices) {
         const mayTry = !this.#isFull(limit) && !this.#closedLanes.has(choice.entry.lane)
-        const outcome = mayTry ? yield* this.#try(choice) : "left"
+        const outcome = mayTry ? yield* this.#tryClaim(choice) : "left"
         if (outcome === "left") choice.visit.cursor.leave(choice.entry)
         if (outcome !== "claimed") this.#cancel(choice)
       }
@@ -206,7 +213,7 @@ export class Scan {
     this.hasMore = this.#isFull(limit)
     this.#writeSharedLeases()
     for (const visit of this.#selection.visits.values()) visit.writeStarts()
-    yield* this.#settleMarkers(deferredWrites(jobScope.tx).addedEntries !== addedEntries)
+    yield* this.#updateMarkers(deferredWrites(jobScope.tx).addedEntries !== addedEntries)
     typeLog?.write()
     const nextStartAt = typeLog?.room === 0 ? typeLog.nextStartMillis : Infinity
     this.nextDueAt = Math.min(this.nextDueAt, unkeyed.cursor.nextDueAt, this.#declined.nextMillis, nextStartAt)
@@ -216,7 +223,7 @@ export class Scan {
 
   #isFull(limit: number): boolean {
     if (this.needsFreeHandler) return true
-    if (this.#claimed.length >= limit || this.#dequeuedUnclaimed >= MAX_DEQUEUED_UNCLAIMED) return true
+    if (this.#claimed.length >= limit || this.#unclaimedCount >= MAX_UNCLAIMED) return true
     return this.#dataBytes >= MAX_CLAIM_DATA_BYTES || this.#setup.jobScope.tx.size >= MAX_CLAIM_WRITE_BYTES
   }
 
@@ -224,7 +231,7 @@ export class Scan {
    * After conflicts with other processes, starts at a random one of the queue's first `spread` batches of `count` jobs,
    * so that the processes choose different jobs.
    */
-  #spread({ cursor }: QueueVisit, count: number): Effect.Effect<void> {
+  #startAtRandomBatch({ cursor }: QueueVisit, count: number): Effect.Effect<void> {
     const { random, runtime: { claims: { spread } } } = this.#setup
     if (spread <= 1) return Effect.void
     cursor.spread(spreadRows(spread, count), count, random.nextDoubleUnsafe())
@@ -258,37 +265,38 @@ export class Scan {
   }
 
   /** Claims a job, or leaves it in its queue, or takes it out without running it. */
-  *#try(choice: Choice): Effect.fn.Return<"claimed" | "left" | "dequeued"> {
+  *#tryClaim(choice: Choice): Effect.fn.Return<"claimed" | "left" | "dequeued"> {
     const { jobScope, random, request: { isolator, limit, prefetched = 0 }, runtime } = this.#setup
     const { keys, model, tx } = jobScope
     const { id, key } = choice.entry
-    const passed = <const A>(outcome: A): A => {
-      this.#dequeuedUnclaimed++
+    const countUnclaimed = <const A>(outcome: A): A => {
+      this.#unclaimedCount++
       return outcome
     }
     let row = yield* tryLoad(jobScope, id)
     if (row === "unreadable") return yield* Effect.as(runtime.warnUnreadable(id), "left" as const)
     if (row === undefined || !isCurrentIndexKey(keys, id, row, key)) {
-      return yield* Effect.as(clearOrphan(jobScope, key, "pending"), passed("dequeued"))
+      return yield* Effect.as(clearOrphan(jobScope, key, "pending"), countUnclaimed("dequeued"))
     }
     // The job was resubmitted for later while a job that it depends on, a parent, was dead.
     if (hasDeferredParentFailure(row)) {
       // Each parent costs reads, so each counts towards the limit of the scan.
-      this.#dequeuedUnclaimed += row.parents!.count
+      this.#unclaimedCount += row.parents!.count
       row = yield* recheckParents(jobScope, id, row)
       if (row === undefined) return "dequeued"
     }
     // A caller with a future `maxScheduledTime` must still respect the delay of an undecodable job.
     if (row.undecodableSince !== undefined && row.scheduledAt > tx.timeMillis) return "left"
-    if (this.#declined.leaveDeclined(key, id, row)) return passed("left")
+    if (this.#declined.leaveDeclined(key, id, row)) return countUnclaimed("left")
     if (this.#claimed.length >= limit - prefetched && isLastAttempt(model, row)) {
       this.needsFreeHandler = true
       return "left"
     }
     if (isolator && !isolator.admit(id, stageOf(model, row), this.#claimed.length)) {
-      return this.#holdBack(id, row) ? passed("dequeued") : "left"
+      return this.#setAsideRefused(id, row) ? countUnclaimed("dequeued") : "left"
     }
-    // Data is usually in the row. Finding the data that is not decodes all rows again, so that waits for the first case.
+    // Data is usually in the row. At the first job whose data is stored separately, fetch it for all chosen jobs at
+    // once.
     if (row.body.bytes === undefined) {
       yield* prefetchData(jobScope, () => this.#idsToPrefetch.splice(0), MAX_CLAIM_DATA_BYTES - this.#dataBytes)
     }
@@ -302,22 +310,22 @@ export class Scan {
       this.#claimed.push({ job, row: started, isRoundRobin: choice.isRoundRobin })
       return "claimed"
     }
-    if (this.#declined.leaveUndecodable(key, row)) return passed("left")
+    if (this.#declined.leaveUndecodable(key, row)) return countUnclaimed("left")
     const { message } = decoded.failure
     const advice = "The job is postponed in case another version of the application can decode it"
     yield* runtime.warnUnreadable(id, `${message}. ${advice}`)
     yield* postponeUndecodable(jobScope, id, row, message, this.#declined.isFull ? random.nextDoubleUnsafe() : 1)
-    return passed("dequeued")
+    return countUnclaimed("dequeued")
   }
 
-  /** Leaves a job that poison-job isolation holds back. Returns whether it has moved to the lane of suspects. */
-  #holdBack(id: Tuple.Element, row: StoredJobRow): boolean {
+  /** Handles a job that the isolator has refused (3). Returns whether it has moved to the lane of suspects. */
+  #setAsideRefused(id: Tuple.Element, row: StoredJobRow): boolean {
     if (row.lane !== "suspect" && row.expiredLeases > 0) {
       writeJob(this.#setup.jobScope, id, row, { ...row, lane: "suspect" })
       return true
     }
-    if (row.lane === "suspect") this.#heldSuspects++
-    if (row.lane !== "suspect" || this.#heldSuspects >= MAX_HELD_SUSPECTS) this.#closedLanes.add(row.lane)
+    if (row.lane === "suspect") this.#refusedSuspects++
+    if (row.lane !== "suspect" || this.#refusedSuspects >= MAX_REFUSED_SUSPECTS) this.#closedLanes.add(row.lane)
     return false
   }
 
@@ -330,13 +338,13 @@ export class Scan {
     }
   }
 
-  /** Removes the markers of the levels without due jobs, and holds the keys that are at a limit. */
-  *#settleMarkers(hasQueuedJobs: boolean): Effect.fn.Return<void> {
+  /** Removes the markers that have no due job behind them (`isExhausted`), and holds the keys that are at a limit. */
+  *#updateMarkers(hasQueuedJobs: boolean): Effect.fn.Return<void> {
     const { attempt, jobScope: { keys, tx }, runtime } = this.#setup
-    const stops = [...this.#selection.visits.values()].flatMap((visit) =>
+    const visitedMarkers = [...this.#selection.visits.values()].flatMap((visit) =>
       visit.markers.map((marker) => ({ visit, marker, isExhausted: visit.cursor.isExhausted(marker) }))
     )
-    const exhausted = stops.filter(({ isExhausted }) => isExhausted)
+    const exhausted = visitedMarkers.filter(({ isExhausted }) => isExhausted)
     // Removing a marker conflicts with transactions that add jobs to its queue. A retry removes none, or a stream of
     // adds could keep the claim from ever committing. Nor does a scan that has itself queued a job: the cursors do not
     // show that job, so its queue only seems empty.
@@ -346,7 +354,7 @@ export class Scan {
     for (const { marker, visit } of exhausted.slice(0, attempt.removals)) visit.removeMarker(marker)
     for (const { visit } of exhausted) this.nextDueAt = Math.min(this.nextDueAt, visit.cursor.nextDueAt)
 
-    const blocked = stops.filter(({ isExhausted, marker, visit }) =>
+    const blocked = visitedMarkers.filter(({ isExhausted, marker, visit }) =>
       !isExhausted && visit.room(marker.lane) === 0 && (visit.taken === 0 || !this.hasMore)
     )
     attempt.hasHeld = blocked.length > 0

@@ -1,11 +1,10 @@
 /**
- * The public operations on a single job: by its id, such as `add` and `remove`, and for the owner of its lease, such as
- * `update` and `finish`. They run in the caller's transaction. Each validates all of its input before it writes, so the
- * caller can catch its error and still commit. The transitions themselves are in `storage/stateMachine.ts`.
+ * The public operations on a single job. Some take its id, such as `add` and `remove`. Others are for the worker that
+ * has its lease, such as `update` and `finish`. This file validates their input, and `storage/stateMachine.ts` changes
+ * the job.
  *
- * A _run_ is all attempts at one piece of work, and a resubmit asks for another run. A run's `identity` is the
- * `idempotencyKey` that its handler sees. A job's _parents_ are the jobs in its `dependsOn`, and its _continuation_
- * (`onEnd`) is a message that tells a server of its end.
+ * They run in the caller's transaction, and the caller can catch an error and still commit. Each therefore validates
+ * all of its input before it writes.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -212,8 +211,9 @@ export const add = (
   withJobScope(model, (jobScope, context) => addInScope(jobScope, id, data, input, context))
 
 /**
- * Adds a job within an existing `JobScope`. `context` is the calling fiber's context, which supplies the trace. The
- * effect starts eagerly.
+ * Like `add`, for a caller that has the `JobScope`: the transaction with the job type's keys. It starts eagerly.
+ * `context` supplies the trace. `overrides` sets when the job counts as added, and its `identity`, which its handler
+ * sees as `idempotencyKey`.
  */
 export const addInScope = Effect.fnUntracedEager(function*(
   jobScope: JobScope,
@@ -221,7 +221,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   data: unknown,
   input: AddOptions | undefined,
   context: Context.Context<never>,
-  origin: { readonly addedAt?: number | undefined; readonly identity?: string } = {}
+  overrides: { readonly addedAt?: number | undefined; readonly identity?: string } = {}
 ): Effect.fn.Return<AddResult, AddError> {
   const { model } = jobScope
   const now = jobScope.tx.timeMillis
@@ -234,24 +234,26 @@ export const addInScope = Effect.fnUntracedEager(function*(
       : yield* checkAddOptions(model, id, input, now)
   const bytes = yield* encodeToStore(jobScope, id, data)
   expectWorker(jobScope.tx.keyspace, model.type)
-  const identity = origin.identity ?? StateMachine.identifyJob(jobScope, id, bytes)
+  const identity = overrides.identity ?? StateMachine.identifyJob(jobScope, id, bytes)
   const onEnd = input?.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, input.onEnd, bytes)
-  // The id is almost always new, so a transaction's first add assumes that and saves a read. It is validated later.
+  // The id is almost always new, so a transaction's first add assumes that and saves a read. The assumption is checked
+  // before the transaction takes effect.
   if (ifExists === "error" && parents.length === 0 && !jobScope.tx.hasSpeculated) {
     speculate(jobScope.tx, Bytes.singleKeyRange(jobScope.keys.job(id)), undefined)
   }
-  // What the read conflicts with: only a change in whether the job exists, or any change of its row.
-  const dependsOn = ifExists === "error" || ifExists === "ignore" ? "existence" : "row"
-  const stored = yield* Indexes.loadWithoutLease(jobScope, id, dependsOn)
-  const isReplaced = ifExists === "replaceIfEnded" && stored !== undefined && hasEnded(stored.state)
-  const isNew = stored === undefined || isReplaced
-  const rows = isNew && parents.length > 0 ? yield* loadParentRows(jobScope, id, parents) : []
+  // If only the existence of the job matters, a worker that changes its row must not make this add conflict.
+  const conflictsOn = ifExists === "error" || ifExists === "ignore" ? "existence" : "row"
+  const rowAtStart = yield* Indexes.loadWithoutLease(jobScope, id, conflictsOn)
+  const isReplaced = ifExists === "replaceIfEnded" && rowAtStart !== undefined && hasEnded(rowAtStart.state)
+  const isNew = rowAtStart === undefined || isReplaced
+  // The parents are the jobs in the option `dependsOn`.
+  const parentRows = isNew && parents.length > 0 ? yield* loadParentRows(jobScope, id, parents) : []
   const isQueuedNow = scheduledAt === undefined && (isNew || ifExists === "resubmit")
   // A job without a delay is sorted by a version of the store, so that its place depends on no clock.
   const order = isQueuedNow ? yield* currentOrder(jobScope.tx) : undefined
   // Another fiber of this transaction may have added the job during the reads.
   const isWritten = jobScope.tx.hasSet(jobScope.keys.job(id))
-  const row = isWritten ? yield* Indexes.loadWithoutLease(jobScope, id, "row") : stored
+  const row = isWritten ? yield* Indexes.loadWithoutLease(jobScope, id, "row") : rowAtStart
   if (row === undefined || isReplaced) {
     if (row !== undefined) yield* Effect.andThen(Removal.removeJob(jobScope, id, row), recordRequeue(jobScope, id))
     const trace = traceToStore(jobScope.tx, currentTraceContext(context))
@@ -265,21 +267,21 @@ export const addInScope = Effect.fnUntracedEager(function*(
       concurrencyKey,
       trace,
       scheduledAt: scheduledAt ?? now,
-      addedAt: origin.addedAt ?? now,
+      addedAt: overrides.addedAt ?? now,
       order,
       sequence,
       onEnd
     })
     if (parents.length === 0) Indexes.writeJob(jobScope, id, undefined, newRow)
-    else yield* addDependentJob(jobScope, id, newRow, { parents, rows, failsWithParent })
+    else yield* addDependentJob(jobScope, id, newRow, { parents, rows: parentRows, failsWithParent })
     return "added"
   }
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
   if (ifExists !== "resubmit") return "ignored"
   // `delay: 0` leaves `scheduledAt` undefined, so that a job that is already due keeps its place in the queue. A job
   // that is scheduled for later must still become due now.
-  const endsWait = input?.delay !== undefined && ((row.resubmit ?? row).scheduledAt ?? now) > now
-  const dueAt = scheduledAt ?? (endsWait ? now : undefined)
+  const becomesDueNow = input?.delay !== undefined && ((row.resubmit ?? row).scheduledAt ?? now) > now
+  const dueAt = scheduledAt ?? (becomesDueNow ? now : undefined)
   yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt: dueAt, data: bytes, onEnd, identity })
   return "resubmitted"
 })
@@ -322,7 +324,7 @@ interface ResubmitOptions {
   readonly onEnd?: unknown
 }
 
-/** Requests another run of the job with the given id. The caller needs no lease. */
+/** Requests that the job with this id runs once more. The caller needs no lease. */
 export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element, input?: ResubmitOptions) {
   const options = yield* requireOptions(jobScope.model, ["scheduledAt", "data", "onEnd"], input)
   yield* checkId(jobScope.model, id)

@@ -1,32 +1,25 @@
 /**
- * Job dependencies. A dependent, or child, waits until its parents have ended. The parents can be of other job types. A
- * job becomes a dependent when it is added, or when it is requeued after it was dead. The transaction that ends a
- * parent resolves its dependents: it records the outcome in each one, and a dependent that has no other parent to wait
- * for becomes due.
+ * Implements `dependsOn`: a job, the dependent or child, waits until its parents have ended. The parents can be of
+ * other job types. A job begins to wait when it is added, or when it is requeued after it was dead.
  *
- * Invariant 2 prevents a child that waits forever: its transaction sees the parent running, the parent ends and finds
- * no dependents, and only then is the child committed.
+ * Nothing polls for that. The child registers in the table `Dependents` of each parent, and has one row for each parent
+ * in its own table `Parents` (`parents.ts`). The transaction that ends a parent _resolves_ the registered children: it
+ * writes its outcome to their rows, and a child that has no other parent to wait for becomes due.
  *
- * The links are stored in these tables (`parents.ts`):
- *
- * - `Dependents` has an entry for each job that waits for a parent. Its key is the parent's `DependentsId`, a pair
- *   `[read version, nonce]`, followed by the child's type and id. Its value, `index`, is the parent's position among
- *   the child's parents.
- * - `Parents` has a child's _parent rows_: for each `index`, either `"waiting"` or how that parent has ended.
- * - `Outcomes` has the _outcome records_: how a parent has ended, kept until all its dependents are resolved.
+ * A parent can be removed and added again with the same id, and the new job must not resolve the children of the old
+ * one. Children therefore register under a `DependentsId`, which the parent gets with its first child.
  *
  * 1. A job starts waiting only while no other job waits for it, or for parents that wait for nothing. Cycles are
  *    therefore impossible. A job can wait only for jobs that exist.
- * 2. Adding a dependent reads the parent's row with a read conflict, and ending the parent writes that row. A dependent
- *    is therefore either registered before the parent ends or sees the outcome itself.
- * 3. The transaction that ends a parent resolves as many dependents as fit. If some remain, it stores an outcome
- *    record, and a background resolver handles the rest in bounded transactions. The resolver runs in the committing
- *    process, or in any process that uses the parent's type.
- * 4. A dependent is resolved once per parent. For each parent, the dependent has a parent row (`parents.ts`). That row
- *    holds the `DependentsId` of the set of dependents in which it is registered.
+ * 2. Adding a child reads the parent's row with a read conflict, and ending the parent writes that row. Otherwise the
+ *    parent could end and find no children just before the child commits, and the child would wait forever.
+ * 3. The transaction that ends a parent resolves as many children as fit. If some remain, it stores an _outcome record_
+ *    in `Outcomes`, and a background resolver handles the rest in bounded transactions. The resolver runs in the
+ *    committing process, or in any process that uses the parent's type.
+ * 4. A child is resolved once per parent: only while its row for that parent says `"waiting"` with that `DependentsId`.
  * 5. The `DependentsId` is stored in the parent's job row. A library version that does not know the field treats the
  *    row as damaged and does not modify it.
- * 6. A damaged dependent entry blocks nothing. If its key identifies no job, the entry is cleared. If its key
+ * 6. A damaged entry in `Dependents` blocks nothing. If its key identifies no job, the entry is cleared. If its key
  *    identifies a job, that job is resolved even when the value is unreadable.
  */
 import type * as Context from "effect/Context"
@@ -89,8 +82,9 @@ const sameDependentsId = (a: DependentsId | undefined, b: DependentsId): boolean
   a !== undefined && a[0] === b[0] && a[1] === b[1]
 
 /**
- * Links a job to a parent. If the parent has ended, copies the parent's outcome to the job and returns that outcome.
- * Otherwise registers the job as a dependent and returns `undefined`.
+ * Links a job to the parent at position `index` among its parents. If the parent has ended, copies its outcome to the
+ * job and returns that outcome. Otherwise registers the job as a dependent and returns `undefined`. `row` is the
+ * parent's.
  */
 const linkToParent = Effect.fnUntraced(
   function*(child: JobScope, id: Tuple.Element, index: number, parent: ParentRef, row: StoredJobRow) {
@@ -297,8 +291,8 @@ const resolveBatch = Effect.fnUntraced(function*(tx: Attempt, ended: EndedParent
     within: ended.dependentsId,
     limit: skip + limit + 1
   })
-  // `key[2]` and `key[3]` are the child's type and id. `child` is `undefined` if the key is damaged, and `index` if the
-  // value is damaged.
+  // A key is `[...dependentsId, child's type, child's id]`, and its value is the parent's position among the child's
+  // parents. `child` is `undefined` if the key is damaged, and `index` if the value is damaged.
   const children = rows.slice(skip, skip + limit).map(({ key, rawKey, value }) => ({
     key: rawKey,
     index: value,
@@ -333,12 +327,12 @@ const resolveDependent = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element,
   storedIndex: number | undefined,
-  entry: Uint8Array,
+  dependentsKey: Uint8Array,
   { outcome, dependentsId, id: parentId, type }: EndedParent
 ): Effect.fn.Return<EndedParent | "unreadable" | undefined> {
   const row = yield* tryLoad(jobScope, id)
   if (row === "unreadable") return "unreadable"
-  jobScope.tx.clear(entry)
+  jobScope.tx.clear(dependentsKey)
   const parents = row?.parents
   if (row === undefined || parents === undefined) return undefined
   const index = storedIndex ??

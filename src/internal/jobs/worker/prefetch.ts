@@ -1,8 +1,9 @@
 /**
- * Decides how many jobs a worker prefetches and how long they may wait for a handler. To _prefetch_ is to claim a job
- * before a handler is free. A _refill_, getting the next job for a free handler, takes up to two commits: the one in
- * progress when its handler ends, and the next. When handlers are faster than that, prefetching keeps them from idling.
- * Otherwise it only withholds jobs from other processes.
+ * Decides how many jobs a worker claims before it has a free handler for them (prefetches), and how long they may wait.
+ *
+ * When a handler ends, getting its next job takes up to two commits: the one in progress, and the next. This file calls
+ * that time a _refill_. If a job takes 1 ms and a refill 10 ms, handlers are idle most of the time unless jobs are
+ * prefetched. If jobs are slower than a refill, prefetching only withholds them from other processes.
  *
  * Owner: one controller per worker.
  *
@@ -35,14 +36,14 @@ export const prefetchLimit = (model: JobTypeModel, concurrency: number): number 
   return model.maxAttempts === Infinity ? MAX_PREFETCH : Math.min(concurrency, MAX_PREFETCH)
 }
 
-/** What an iteration of the worker has found. */
+/** What one transaction of the worker's loop, which finishes jobs and claims new ones, has found. */
 interface Iteration {
   /** Whether handlers have ended, and enough jobs were due to replace them. */
-  readonly wasStarved: boolean
+  readonly couldUseMore: boolean
   /** Whether the worker has asked for jobs, and none was due. */
   readonly isQueueEmpty: boolean
   /** Whether prefetched jobs are still waiting. */
-  readonly hasBacklog: boolean
+  readonly hasUnstartedJobs: boolean
   /**
    * Whether the type or its keys have limits. A prefetched job would count towards them without running, and could
    * start after its key has been paused.
@@ -72,15 +73,15 @@ export class PrefetchController {
     this.#quickRuns++
   }
 
-  /** Adjusts `count` after an iteration has committed. */
-  recordCommit(millis: number, iteration: Iteration): void {
-    // The previous refill counts too, because any handler is faster than one commit that has stalled.
-    if (this.#longestRunMillis > Math.min(this.#refillMillis, 2 * millis)) this.#quickRuns = 0
-    this.#refillMillis = 2 * millis
+  /** Adjusts `count` after a transaction of the worker, which has taken `commitMillis`. */
+  recordCommit(commitMillis: number, iteration: Iteration): void {
+    // Compare with the shorter of the last two refills. Against one commit that has stalled, any handler seems quick.
+    if (this.#longestRunMillis > Math.min(this.#refillMillis, 2 * commitMillis)) this.#quickRuns = 0
+    this.#refillMillis = 2 * commitMillis
     const isPointless = iteration.isLimited || iteration.isQueueEmpty || iteration.needsFreeHandler
     if (isPointless || this.#quickRuns < MIN_QUICK_RUNS) this.count = 0
-    else if (iteration.hasBacklog) this.count = Math.floor(this.count / 2)
-    else if (iteration.wasStarved) this.count = Math.min(this.#limit, Math.max(1, this.count * 2))
+    else if (iteration.hasUnstartedJobs) this.count = Math.floor(this.count / 2)
+    else if (iteration.couldUseMore) this.count = Math.min(this.#limit, Math.max(1, this.count * 2))
     this.#longestRunMillis = 0
   }
 

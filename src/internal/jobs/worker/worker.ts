@@ -160,11 +160,11 @@ export class Worker<E> {
   #onCommit({ claim, completed, millis, requested }: CommittedIteration): void {
     this.#mayBeLimited = claim?.mayBeLimited ?? this.#mayBeLimited
     const gotAll = requested > 0 && claim?.jobs.length === requested
-    const wasStarved = gotAll && completed > 0
+    const couldUseMore = gotAll && completed > 0
     this.#handlers.prefetch.recordCommit(millis, {
-      wasStarved,
+      couldUseMore,
       isQueueEmpty: requested > 0 && claim?.jobs.length === 0 && !claim.hasMore,
-      hasBacklog: this.#handlers.hasPrefetched,
+      hasUnstartedJobs: this.#handlers.hasPrefetched,
       isLimited: this.#mayBeLimited,
       needsFreeHandler: claim?.needsFreeHandler === true
     })

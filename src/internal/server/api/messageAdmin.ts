@@ -1,14 +1,17 @@
 /**
- * An operator's changes to one message: retrying it, dead-lettering it and deleting it. They need no
- * definition.
+ * An operator's changes to one message: retrying it, dead-lettering it and deleting it. They unblock a server whose
+ * handler keeps crashing on a message, and work without the application's definition.
  *
- * 1. The message is read with a read conflict, and a consumer has one on each message that it takes. Of an operator and a
- *    consumer that both remove a message, exactly one commits.
+ * The server may be running meanwhile. So a change must not take a message that is also being handled (1, 2). And after
+ * a crash, the server's supervisor sleeps for a restart delay, which a change must end to have a prompt effect (3).
+ *
+ * 1. The message is read with a read conflict, and a consumer has one on each message that it takes. Of an operator and
+ *    a consumer that both remove a message, exactly one commits.
  * 2. The message that holds the lock has the lock's token as its id. Removing it ends the lock, so the running locked
  *    handler can no longer commit. The id that it had in the queue no longer finds it, so an operator never interrupts
  *    a locked handler unknowingly.
- * 3. After a crash, a server's supervisor waits for a restart delay. Each change writes the key that it watches
- *    meanwhile (`core/consumer/delayEnd.ts`), and notifies the server's host.
+ * 3. Each change writes the key that the sleeping supervisor watches (`core/consumer/delayEnd.ts`), and notifies the
+ *    server's host.
  */
 import * as Effect from "effect/Effect"
 import { equalsBytes } from "../../../Tuple.ts"
@@ -31,7 +34,7 @@ import { CONSUME_K_LIMIT } from "../definition/optionRules.ts"
 import * as Header from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
-/** A queued message, or the message that holds the lock. */
+/** A queued message with its `item` in the queue, or the message that holds the lock, which has no `item`. */
 export type FoundMessage =
   & { readonly message: Uint8Array; readonly attempts: number }
   & (
@@ -73,8 +76,9 @@ export const retryMessage = Effect.fnUntraced(function*(tx: Attempt, keys: Serve
   // This also ends the backoff of a host that cannot read the state.
   keys.notify(tx)
   if (!isFailing(item)) return false
-  // The head runs first, so the delay may be its own. If it ran without a failure this time, but a later message
-  // crashed and rolled back their batch, the head keeps its old error and the delay is that message's.
+  // The supervisor watches only the message that caused its delay, which may be another one. For example, the first
+  // message keeps its old error if it has now succeeded, but a later one has crashed and rolled back their batch. So
+  // request a retry of the first message and of every failing one in the batch.
   const { items } = yield* Queue.peekBatch(tx, keys, CONSUME_K_LIMIT)
   for (const [index, other] of items.entries()) {
     const mayCauseDelay = index === 0 || isFailing(other)
@@ -82,15 +86,15 @@ export const retryMessage = Effect.fnUntraced(function*(tx: Attempt, keys: Serve
   }
   yield* requestRetry(tx, item)
   if (Envelopes.tryDecode(item.message)?.lockCount !== undefined) {
-    // The message has held the lock, and may have been requeued. Its supervisor then watches `pop`, the counter of
-    // dequeued messages. Raising `push` too keeps the queue's length unchanged.
+    // The message has held the lock before. If its locked handler crashed and it was requeued, the supervisor watches
+    // `pop`, the count of dequeued messages. The length of the queue is `push - pop`, so both are raised.
     for (const counter of [keys.push, keys.pop]) tx.add(counter, Counters.PLUS_ONE)
   }
   return true
 })
 
 /** Takes a message out of the queue or the lock, and returns the id under which its idempotency record knows it. */
-const detach = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
+const takeOutMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
   const { id, lockCount } = Envelopes.tryDecode(found.message) ?? {}
   keys.notify(tx)
   if (found.item === undefined) {
@@ -117,14 +121,14 @@ const detach = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found:
 const OPERATOR_CAUSE = "an operator dead-lettered the message"
 
 export const deadLetterMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
-  const id = yield* detach(tx, keys, found)
+  const id = yield* takeOutMessage(tx, keys, found)
   const stack = found.item?.failure?.stack
   const cause = stack === undefined ? OPERATOR_CAUSE : sanitizeText(`${OPERATOR_CAUSE}. Its last error: ${stack}`)
   yield* writeDeadLetter(tx, keys, { id, message: found.message, attempts: found.attempts, cause })
 })
 
 export const removeMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
-  const id = yield* detach(tx, keys, found)
+  const id = yield* takeOutMessage(tx, keys, found)
   yield* releaseTimer(tx, keys, found.message)
   yield* keys.timers.afterRelease(tx)
   yield* abandonMessage(tx, keys, { id, message: found.message }, Replies.removed)

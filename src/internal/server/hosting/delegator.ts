@@ -1,21 +1,21 @@
 /**
- * Delegation: a host that cannot run a server, because of the version of its code, asks other hosts to run it.
+ * Lets a host that cannot run a server, because of the version of its code, ask other hosts to run it.
  *
- * During a rolling deployment, a new process may send a new kind of message to a server that is placed on an old host,
- * its preferred host. That host cannot decode the message, and declines the turn (the server's next batch). Without
- * delegation, the message would block the queue although a new host could handle it. Hosts tell versions apart by a
- * checksum of their schemas.
+ * During a rolling deployment, a new process may send a new kind of message to a server that is assigned to an old
+ * host. That host cannot decode the message, so it _declines_ the server's turn (its next batch). The message would
+ * block the queue, although a new host could handle it. The old host therefore _delegates_ the server. Hosts tell
+ * versions apart by a checksum of their schemas.
  *
  * Owner: one delegator per host. Its writes run in the scope of the tenant layer, and one that fails is dropped.
  *
- * 1. The preferred host stays responsible for the server. It is notified of all work, retries with backoff, and
+ * 1. The assigned host stays responsible for the server. It is notified of all work, retries with backoff, and
  *    delegates after each turn that it had to decline. A lost request therefore only causes a delay.
- * 2. A request is an entry of the notification log, from which hosts learn of work, with a route: the hosts to try, in
- *    order. A delegate that declines too passes the rest of the route on, so no request returns to a host.
+ * 2. A request is written to the log from which hosts learn of work. It has a route: the hosts to try, in order. A host
+ *    that declines too passes the rest of the route on, so no request returns to a host.
  * 3. A route starts with one host of each other checksum. Equal checksums do not prove equal code, so the remaining
- *    hosts follow, but only after a change of the hosts and at doubling intervals for one message. They never follow
- *    for a state of a newer schema version, because the checksum covers the state's versions.
- * 4. A delegate runs the server until the queue is empty, the server is locked, or the delegation expires.
+ *    hosts can follow. They rarely help, so they follow only after a change of the hosts, and at doubling intervals for
+ *    one message. They never follow for a state of a newer schema version, which the checksum covers.
+ * 4. The host that accepts runs the server until the queue is empty, the server is locked, or the delegation expires.
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -39,10 +39,10 @@ import type { Membership, PeerHost } from "./membership.ts"
 /** Maximum number of hosts that one request visits. */
 const MAX_ROUTE_LENGTH = 32
 
-/** Twice the longest backoff, so that a preferred host that still declines a server renews its delegation in time. */
+/** Twice the longest backoff, so that an assigned host that still declines a server renews its delegation in time. */
 const DELEGATION_MILLIS = 2 * WALL_CLOCK_POLL_MILLIS
 
-/** Size at which the requests of a transaction, which form one log entry, are complete. */
+/** Limits the size of the requests that one transaction writes, because they form a single log entry. */
 const MAX_ENTRY_BYTES = 30_000
 
 /** Returns a checksum of the code that decides which tuids, states and messages a host can decode. */
@@ -69,14 +69,14 @@ const planRoute = (
     score: hash(Bytes.fromLatin1(peer.id), tuidHash)
   }))
   const checksums = new Set<unknown>([ownChecksum])
-  const first: Array<string> = []
+  const otherVersions: Array<string> = []
   const rest: Array<string> = []
   for (const { peer: { checksum, id } } of scored.sort((a, b) => a.score - b.score)) {
-    if (!checksums.has(checksum)) first.push(id)
+    if (!checksums.has(checksum)) otherVersions.push(id)
     else if (reach === "allHosts") rest.push(id)
     checksums.add(checksum)
   }
-  return [...first, ...rest].slice(0, MAX_ROUTE_LENGTH)
+  return [...otherVersions, ...rest].slice(0, MAX_ROUTE_LENGTH)
 }
 
 const headItemId = ({ consumer: { items }, server }: ResidentServer): string | undefined =>
@@ -123,18 +123,21 @@ export class Delegator {
    * has joined, so a negative result is verified.
    */
   get hasOtherVersions(): Effect.Effect<boolean> {
-    const isKnown = () => this.#peers().some(({ checksum }) => checksum !== this.checksum)
-    return isKnown() ? Effect.succeed(true) : Effect.map(this.#membership.refresh, isKnown)
+    const knowsOtherVersion = () => this.#peers().some(({ checksum }) => checksum !== this.checksum)
+    return knowsOtherVersion() ? Effect.succeed(true) : Effect.map(this.#membership.refresh, knowsOtherVersion)
   }
 
-  /** Records a turn that needs another version of the application. Returns whether no host is left to ask. */
+  /**
+   * Records a turn that needs another version of the application, and asks the next hosts. Returns whether none is left
+   * to ask. `activation` is this host's record of the server, and `resident` has its latest batch.
+   */
   decline(activation: Activation, resident: ResidentServer, { isNewerState = false } = {}): boolean {
     const { declined, delegation } = activation
     const itemId = headItemId(resident)
     const repeats = declined !== undefined && declined.itemId === itemId ? declined.repeats + 1 : 0
     activation.declined = { itemId, repeats, isNewerState }
     if (delegation !== undefined) return !this.#send(activation, delegation.route)
-    // Hosts with the same checksum rarely help, so they are asked only at doubling intervals.
+    // `repeats` counts the earlier turns that declined this message. All hosts are asked at 0, 1, 2, 4 and so on (3).
     const asksAll = repeats === 0 || Number.isInteger(Math.log2(repeats))
     const isSent = this.delegate(activation, asksAll ? "allHosts" : "otherVersions")
     // A host that has just started does not know yet which of its peers are live.
@@ -158,12 +161,13 @@ export class Delegator {
     if (batch?._tag === "Idle" && batch.undecodable !== undefined) this.decline(activation, resident)
     else if (batch !== undefined) activation.declined = undefined
     const { declined, delegation, wasNotified } = activation
+    // If more work was announced during the turn, the delegation continues.
     if (delegation === undefined || wasNotified) return false
-    const isLast = batch?._tag === "Processed"
+    const endsDelegation = batch?._tag === "Processed"
       ? batch.isDrained || this.#now() >= delegation.expiryMillis
       : declined !== undefined || batch?._tag === "Empty" || batch?._tag === "Idle"
-    if (isLast) activation.delegation = undefined
-    return isLast
+    if (endsDelegation) activation.delegation = undefined
+    return endsDelegation
   }
 
   #peers(): ReadonlyArray<PeerHost> {

@@ -1,10 +1,15 @@
 /**
- * Reads and writes a state under a key prefix. `StateCodec.ts` describes how a schema determines the keys. A prefix is a
- * whole key of the store, so the caller must derive it from its tenant's.
+ * Reads and writes a server's state. Stored as one value, a state would be rewritten whole by every message. It is
+ * therefore split into many rows, as its schema says (`StateCodec.ts`), and a write compares the new state with the
+ * previous one and changes only the rows that differ.
  *
- * A _pack_ is one value that holds many rows of a state. It has two uses below. A _packed state_ is a small state as a
- * single pack in its server's header row. `packs` are rows in which a state is stored if it is too large to be rewritten
- * row by row in one transaction. A later write _evicts_ the rows that it changes from those packs.
+ * In two cases, many rows are combined into one stored value, a _pack_:
+ *
+ * - A small state is a single pack in its server's header row (`packedState`), so that a message reads only one key.
+ * - If a write changes more rows than fit in one transaction, the state is stored in a few large rows (`packs`). A
+ *   later write moves the rows that it changes out of those packs (`evictFrom`).
+ *
+ * Each `prefix` is a complete key of the store, so the caller must include its tenant's prefix.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -32,8 +37,8 @@ import { clearSubtree, StateWriteSet } from "./writeSet.ts"
 const TypeId = "~effect-dgen/StateCodec/Stored"
 
 /**
- * A value together with the stored layout of its parts. Pass it to `writeIn` to update the value without reading it
- * again. It is valid only as long as the stored value has not changed.
+ * A value together with its `StoredShape`, which records the rows in which each of its parts is stored. Pass it to
+ * `writeIn` to update the value without reading it again. It is valid only as long as the stored value has not changed.
  */
 export interface Stored<out A> {
   readonly [TypeId]: unknown
@@ -66,7 +71,8 @@ export interface StateCodec<A> {
     rows: ReadonlyArray<KeyValue>
   ) => Effect.Effect<Stored<A> | undefined, StateError>
   /**
-   * Like `fromRows`, but lets the event loop run between its steps. The result records no parts, so it is for readers.
+   * Like `fromRows`, but lets the event loop run between its steps. The result does not record where its parts are
+   * stored, so it is only for reading.
    */
   readonly fromRowsInSlices: StateCodec<A>["fromRows"]
   /** Like `fromRows`, for a packed state. */
@@ -187,7 +193,7 @@ const makeWriteIn = <A>(plan: StoragePlan): StateCodec<A>["writeIn"] => (tx, pre
   if (writes.isSmall(tx)) return Effect.succeed(applyWrites<A>(tx, writes, shape))
   const applyCheapest = (rows: ReadonlyArray<KeyValue>) => {
     const newRows = writes.appliedTo(unpack(rows, prefix).rows)
-    return applyWrites<A>(tx, cheapest(writes, writes.toPacked(newRows)), shape)
+    return applyWrites<A>(tx, cheaperOf(writes, writes.toPacked(newRows)), shape)
   }
   const read = previous === undefined ? Effect.succeed([]) : readRows(tx, prefix)
   return Effect.flatMap(read, (rows) => tryCodec("decode", () => applyCheapest(rows)))
@@ -202,7 +208,7 @@ const makeWritePacked =
         return { stored: toStored(shape, changes.packs), packedState: changes.appliedToPacked(packedState) }
       }
       const split = previous === undefined ? changes : changes.toSplit(packedState)
-      const writes = split.isSmall(tx) ? split : cheapest(split, split.toPacked(split.appliedTo([])))
+      const writes = split.isSmall(tx) ? split : cheaperOf(split, split.toPacked(split.appliedTo([])))
       return { stored: applyWrites(tx, writes, shape), packedState: undefined }
     }
     const encoded = tryCodec("encode", () => writeValue(changes, plan, prefix, shapeOf(previous), value, []))
@@ -221,7 +227,7 @@ const makeReplaceIn = <A>(plan: StoragePlan): StateCodec<A>["replaceIn"] =>
     if (writes === undefined || !writes.fits(tx)) {
       // Stored packs are among the rows that the difference clears.
       const difference = changes.toDifference(yield* readRows(tx, prefix), rows)
-      writes = difference.isSmall(tx) ? difference : cheapest(difference, changes.toPacked(rows))
+      writes = difference.isSmall(tx) ? difference : cheaperOf(difference, changes.toPacked(rows))
     }
     const error = checkSize?.(shape.size, writes.fits(tx))
     if (error !== undefined) return yield* error
@@ -229,7 +235,7 @@ const makeReplaceIn = <A>(plan: StoragePlan): StateCodec<A>["replaceIn"] =>
   })
 
 /** Chooses between writing row by row and rewriting the whole value in packs. */
-const cheapest = (writes: StateWriteSet, packed: StateWriteSet): StateWriteSet =>
+const cheaperOf = (writes: StateWriteSet, packed: StateWriteSet): StateWriteSet =>
   packed.cost < writes.cost ? packed : writes
 
 const applyWrites = <A>(tx: Attempt, writes: StateWriteSet, shape: StoredShape): Stored<A> => {
@@ -281,7 +287,8 @@ const fromRowsInSlices = Effect.fnUntraced(function*<A>(
   const root: NodeRef = { stored: undefined }
   for (let i = 0; i < rows.length; i += ROWS_PER_STEP) {
     const terms = yield* decodeStep(() => insertRows(root, rows.slice(i, i + ROWS_PER_STEP), prefix))
-    // `toJson` caches a term's value. A term that is incomplete or damaged is left to the last call, which knows its path.
+    // A term is a part that is stored as one encoded value. `toJson` caches its result, so this decodes the terms step
+    // by step. One that is incomplete or damaged is left to the last `toJson`, which knows its path for the error.
     for (const term of new Set(terms)) {
       if (term) tryOr(() => toJson(term, []), undefined)
     }

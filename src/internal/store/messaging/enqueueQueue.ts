@@ -1,19 +1,17 @@
 /**
  * Holds the calls, casts and events that wait to be written to the store (`enqueueBatcher.ts`), and chooses which of
- * them share the next transaction. In a plain FIFO, a spike of casts would make every call behind it time out.
- *
- * _Accepted work_ is a cast or event from background work or from running work, such as a job or a locked handler. A
- * _new request_ is any other cast or event of the application.
+ * them share the next transaction. Each is an `Enqueue`. In a plain FIFO, a spike of new casts would make every call
+ * behind it time out, and would stall the jobs that are already running. Each `kind` therefore gets a share of a batch.
  *
  * Owner: the batcher.
  *
  * 1. The casts and events for one server leave in the order of their arrival. So do all enqueues within a batch.
- * 2. If more wait than fit in a batch, calls go first, but take at most half of it. Accepted work takes at most half of
- *    the rest. Neither therefore waits behind a spike of new requests, nor shuts those out.
- * 3. In a lasting overload, `base/scheduling/newestFirst.ts` gives some places in a batch to the newest requests, whose
- *    callers are still there. Because of invariant 1, each goes to the oldest enqueue of the server that most recently
- *    began to have requests waiting.
- * 4. Every other batch begins with the oldest enqueue, which may be too large to join a batch that has begun.
+ * 2. If more wait than fit in a batch, calls go first, but take at most half of it. The kind `accepted` takes at most
+ *    half of the rest. Neither therefore waits behind a spike of the kind `request`, nor shuts it out.
+ * 3. In a lasting overload, the senders of the oldest requests are about to give up. Some places in a batch then go to
+ *    the newest requests (`base/scheduling/newestFirst.ts`). To keep (1), such a place goes to the server that most
+ *    recently began to have requests waiting, and that server's oldest enqueue takes it.
+ * 4. Every second batch begins with the oldest enqueue. A large one might otherwise never fit into a batch.
  */
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
@@ -22,7 +20,10 @@ import { NewestFirst } from "../../base/scheduling/newestFirst.ts"
 const MAX_BATCH_BYTES = 1_000_000
 
 export interface Enqueue {
-  /** `request` is a new request of the application, and `accepted` comes from a job, an action or a locked handler. */
+  /**
+   * A cast or event is `accepted` if it comes from work that is already under way, such as a job, an action or a locked
+   * handler, or from background work. Any other is a new `request` of the application.
+   */
   readonly kind: "call" | "accepted" | "request"
   /** Identifies the server. Calls have none, because they do not wait for its casts. */
   readonly server: string | undefined
@@ -31,17 +32,17 @@ export interface Enqueue {
 }
 
 /** The waiting casts and events for one server. */
-interface Line<A> {
+interface ServerLine<A> {
   readonly entries: LinkedList<Entry<A>>
   /** The line's node in `#requestLines`. It is `undefined` until the line gets an enqueue of the kind `request`. */
-  node: ListNode<Line<A>> | undefined
+  node: ListNode<ServerLine<A>> | undefined
 }
 
 export interface Entry<A> {
   readonly value: A
   /** The order of arrival. */
   readonly number: number
-  readonly line: Line<A> | undefined
+  readonly line: ServerLine<A> | undefined
   /** The entry's nodes in `#all`, in `#byKind` and in its server's line. */
   node?: ListNode<Entry<A>>
   kindNode?: ListNode<Entry<A>> | undefined
@@ -49,11 +50,13 @@ export interface Entry<A> {
 }
 
 export class EnqueueQueue<A extends Enqueue> {
+  /** Decides which places of a batch go to the newest requests (3). */
   readonly order = new NewestFirst()
   readonly #all = new LinkedList<Entry<A>>()
   readonly #byKind = { call: new LinkedList<Entry<A>>(), accepted: new LinkedList<Entry<A>>(), request: undefined }
-  readonly #lines = new Map<string, Line<A>>()
-  readonly #requestLines = new LinkedList<Line<A>>()
+  readonly #lines = new Map<string, ServerLine<A>>()
+  /** The servers that have had a `request` waiting, in the order in which they got their first. */
+  readonly #requestLines = new LinkedList<ServerLine<A>>()
   #nextNumber = 0
   #startsWithOldest = false
   #size = 0
@@ -117,23 +120,23 @@ export class EnqueueQueue<A extends Enqueue> {
       }
     }
     const oldest = () => this.#all.first
-    const oldestMillis = nowMillis - this.oldest!.startMillis
+    const longestWaitMillis = nowMillis - this.oldest!.startMillis
     this.#startsWithOldest = !this.#startsWithOldest
     if (this.#startsWithOldest) fill(1 / maxSize, oldest)
     fill(1 / 2, () => this.#byKind.call.first)
     fill(1 / 2, () => this.#byKind.accepted.first)
-    const picks = Math.min(maxSize - batch.length, this.#size)
-    let newestPicks = 0
-    for (let pick = 0; pick < picks; pick++) if (this.order.picksNewest(oldestMillis)) newestPicks++
-    if (newestPicks > 0) {
-      fill(1 - newestPicks / picks, oldest)
+    const freePlaces = Math.min(maxSize - batch.length, this.#size)
+    let placesForNewest = 0
+    for (let place = 0; place < freePlaces; place++) if (this.order.picksNewest(longestWaitMillis)) placesForNewest++
+    if (placesForNewest > 0) {
+      fill(1 - placesForNewest / freePlaces, oldest)
       fill(1, () => this.#requestLines.last?.entries.first)
     }
     fill(1, oldest)
     return batch.sort((a, b) => a.number - b.number).map(({ value }) => value)
   }
 
-  #lineOf(server: string): Line<A> {
+  #lineOf(server: string): ServerLine<A> {
     return getOrCreate(this.#lines, server, () => ({ entries: new LinkedList(), node: undefined }))
   }
 }

@@ -5,15 +5,17 @@
  * It prevents this sequence: the network drops all packets during a commit, the application shuts down, and a finalizer
  * waits for the commit's response, so the process does not exit.
  *
- * Owner: each backend has one record, which all its tenant layers share.
+ * `withinWait` applies a similar limit to operations with a timeout of their own, such as waiting for a job.
+ *
+ * Owner: each backend has one count of acknowledged writes and one current outage, which all its tenant layers share.
  *
  * 1. An interrupted fiber waits for a write until that write is `INTERRUPTED_WAIT_MILLIS` old. The write is not
  *    cancelled: it continues in a fiber that ends when the store responds, fails or closes.
  * 2. A shutdown waits for the store until no write has been acknowledged for `SHUTDOWN_WAIT_MILLIS`. The store then
  *    counts as unresponsive until it acknowledges a write.
- * 3. While the store is unresponsive, each wait of a shutdown is measured from the start of the shutdown that first
- *    noticed the outage, and interrupted fibers do not wait. The limits of scopes that close one after another
- *    therefore do not add up.
+ * 3. Ten scopes that close one after another must not wait ten times for a dead store. While the store is unresponsive,
+ *    each wait of a shutdown is therefore measured from the start of the shutdown that first noticed the outage, and
+ *    interrupted fibers do not wait.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -44,16 +46,16 @@ interface Outage {
   lastWaitMillis: number
 }
 
-const recordOf = memoizeAcrossCopies(
+const healthOf = memoizeAcrossCopies(
   "storeWaits",
   (_backend: Backend["Service"]) => ({ writes: 0, outage: undefined as Outage | undefined })
 )
 
 /** Records that the store has acknowledged a write, and so no longer counts as unresponsive. */
 export const recordWrite = (backend: Backend["Service"]): void => {
-  const record = recordOf(backend)
-  record.writes++
-  record.outage = undefined
+  const health = healthOf(backend)
+  health.writes++
+  health.outage = undefined
 }
 
 /**
@@ -61,13 +63,13 @@ export const recordWrite = (backend: Backend["Service"]): void => {
  * timed out has no reason to wait for the store once more.
  */
 export const observeWrites = (backend: Backend["Service"]): () => boolean => {
-  const record = recordOf(backend)
-  const { writes } = record
-  return () => record.writes !== writes
+  const health = healthOf(backend)
+  const { writes } = health
+  return () => health.writes !== writes
 }
 
 const currentOutage = (backend: Backend["Service"], clock: Clock.Clock): Outage | undefined => {
-  const { outage } = recordOf(backend)
+  const { outage } = healthOf(backend)
   return outage?.clock === clock && monotonicMillis(clock) - outage.lastWaitMillis < OUTAGE_RETENTION_MILLIS
     ? outage
     : undefined
@@ -87,9 +89,10 @@ export const awaitInterruptedWrite = (
   })
 
 /**
- * Runs a transaction for an operation that waits for at most `timeoutMillis`, until the monotonic time
- * `deadlineMillis`. A healthy store gets enough time even if the timeout is short or has nearly elapsed. A timeout of
- * zero rules out only waiting, so its transactions get the normal time limit.
+ * Runs one transaction of an operation whose caller waits for `timeoutMillis`, until the monotonic time
+ * `deadlineMillis`. Returns `None` if the store does not respond in time. The transaction may exceed the deadline: a
+ * timeout of 1 ms must still find a job that has finished. A timeout of zero means "look, but do not wait", so its
+ * transactions get the normal time limit.
  */
 export const withinWait = <A, E>(
   transaction: Effect.Effect<A, E>,
@@ -131,19 +134,19 @@ export const completeWrite = <A, E>(
 }
 
 /**
- * Returns whether `effect` completes within `millis`. While the store is unresponsive, that time counts from the start of
- * the shutdown. `earlierMillis` is the grace period that has already elapsed, if any.
+ * Returns whether `effect` completes within `millis`. While the store is unresponsive, that time counts from the start
+ * of the shutdown (3), plus the grace period that the caller has already spent.
  */
 export const awaitDuringShutdown = (
   backend: Backend["Service"],
   effect: Effect.Effect<unknown>,
   millis: number,
-  earlierMillis = 0
+  elapsedGraceMillis = 0
 ): Effect.Effect<boolean> =>
   Clock.clockWith((clock) => {
     const outage = currentOutage(backend, clock)
     if (outage === undefined) return completesWithin(effect, millis)
-    const remainingMillis = outage.shutdownStartMillis + earlierMillis + millis - monotonicMillis(clock)
+    const remainingMillis = outage.shutdownStartMillis + elapsedGraceMillis + millis - monotonicMillis(clock)
     // The minimum lets fibers end that need only the scheduler.
     return Effect.map(completesWithin(effect, Math.min(millis, Math.max(1, remainingMillis))), (isComplete) => {
       outage.lastWaitMillis = monotonicMillis(clock)
@@ -153,19 +156,19 @@ export const awaitDuringShutdown = (
 
 /** Like `awaitDuringShutdown`, for an effect that writes to the store. Interrupts it at the limit. */
 export const awaitStoreDuringShutdown = Effect.fnUntraced(
-  function*(backend: Backend["Service"], effect: Effect.Effect<unknown>, earlierMillis = 0) {
-    const record = recordOf(backend)
+  function*(backend: Backend["Service"], effect: Effect.Effect<unknown>, elapsedGraceMillis = 0) {
+    const health = healthOf(backend)
     const clock = yield* Clock.Clock
     const fiber = yield* Effect.forkDetach(effect, { startImmediately: true })
     for (let waits = 0; waits < MAX_SHUTDOWN_WAITS; waits++) {
-      const { writes } = record
-      if (yield* awaitDuringShutdown(backend, Fiber.await(fiber), SHUTDOWN_WAIT_MILLIS, earlierMillis)) {
+      const { writes } = health
+      if (yield* awaitDuringShutdown(backend, Fiber.await(fiber), SHUTDOWN_WAIT_MILLIS, elapsedGraceMillis)) {
         return yield* Effect.asVoid(Fiber.join(fiber))
       }
-      if (record.writes !== writes) continue
+      if (health.writes !== writes) continue
       const lastWaitMillis = monotonicMillis(clock)
-      const shutdownStartMillis = lastWaitMillis - SHUTDOWN_WAIT_MILLIS - earlierMillis
-      record.outage = currentOutage(backend, clock) ?? { clock, shutdownStartMillis, lastWaitMillis }
+      const shutdownStartMillis = lastWaitMillis - SHUTDOWN_WAIT_MILLIS - elapsedGraceMillis
+      health.outage = currentOutage(backend, clock) ?? { clock, shutdownStartMillis, lastWaitMillis }
       break
     }
     fiber.interruptUnsafe()

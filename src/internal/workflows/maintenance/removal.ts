@@ -1,6 +1,10 @@
 /**
  * Removes workflow executions on request, before their retention ends, for `DgenWorkflow.removeTx` and the admin tools.
  *
+ * An execution's data is not only in its own rows. It is also in the child executions that it has started, and in the
+ * jobs that it has added to a `DurableQueue`. A removal takes those along, but must not delete a result that another
+ * execution still needs.
+ *
  * 1. Nothing is written before all checks have passed, because the caller can catch the error and commit.
  * 2. A child is removed with its parent only if a removed execution has started it, and no other stored execution is
  *    its parent. Otherwise something else relies on its result, and a new start would repeat its effects.
@@ -29,14 +33,17 @@ export const removalRefused = ({ id, workflow }: Layout.Address, reason: "unfini
   return new OperationRefused({ reason, message, workflow, id })
 }
 
-/** Returns up to `limit` stored parents of an execution, and whether each waits for its exit or has a copy of it. */
+/**
+ * Returns up to `limit` parents of an execution. A parent `hasCopy` once its own history holds the result of the child.
+ * Until then an unfinished parent `isWaiting`, and would never get that result if the child were removed.
+ */
 export const readParentLinks = Effect.fnUntraced(function*(tx: Attempt, child: Layout.Address, limit?: number) {
   const { next, parents } = yield* Executions.readParents(tx, child, undefined, limit)
   const links = yield* allReads(parents.map(Effect.fnUntraced(function*(address) {
-    const copy = Layout.readEntry(tx, address, "history", ["child", child.workflow, child.id])
-    const [state, link] = yield* allReads([Layout.readState(tx, address), copy])
-    const hasCopy = link?.value !== undefined
-    return link === undefined ? [] : [{ address, hasCopy, isWaiting: !hasCopy && Layout.isUnfinished(state) }]
+    const readChildEntry = Layout.readEntry(tx, address, "history", ["child", child.workflow, child.id])
+    const [state, childEntry] = yield* allReads([Layout.readState(tx, address), readChildEntry])
+    const hasCopy = childEntry?.value !== undefined
+    return childEntry === undefined ? [] : [{ address, hasCopy, isWaiting: !hasCopy && Layout.isUnfinished(state) }]
   })))
   return { parents: links.flat(), hasMore: next !== undefined }
 })
@@ -46,8 +53,8 @@ export const erase = (tx: Attempt, address: Layout.Address, state: Layout.State 
   Effect.map(eraseJob(Executions.jobScopeOf(tx, address), address.id), () => Executions.clearRows(tx, address, state))
 
 /**
- * Deletes the deferreds that were completed for an execution that has not started. Returns whether there were any: they
- * leave a job, through which they expire, but no state row.
+ * A `DurableDeferred` can be completed before its execution starts. That stores the value, and a job through which the
+ * value expires, but no state row. This deletes both, and returns whether they existed.
  */
 export const eraseEarlySignals = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
   const jobKey = Executions.jobScopeOf(tx, address).keys.job(fitToKey(address.id))
@@ -58,7 +65,7 @@ export const eraseEarlySignals = Effect.fnUntraced(function*(tx: Attempt, addres
 })
 
 /** Lists the history entries of one kind whose names begin with `start`. For a child, it gives `[workflow, id]`. */
-const readPaths = (tx: Attempt, address: Layout.Address, kind: string, start = "") => {
+const readEntryNames = (tx: Attempt, address: Layout.Address, kind: string, start = "") => {
   const prefix = Layout.keyOf(tx, address, "history", [kind])
   const end = start === "" ? Ranges.endOf(prefix) : Tuple.pack([`${start}\u{10ffff}`], prefix)
   return Effect.map(
@@ -67,7 +74,7 @@ const readPaths = (tx: Attempt, address: Layout.Address, kind: string, start = "
   )
 }
 
-/** Removes a finished execution with its children and its elements of queues. Returns `false` if it does not exist. */
+/** Removes a finished execution, its children and its `DurableQueue` jobs. Returns `false` if it does not exist. */
 export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root: Layout.Address) {
   const state = yield* Layout.readState(tx, root)
   if (state === undefined) {
@@ -77,23 +84,24 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
   // Like a queue, the map is iterated while it grows.
   const removed = new Map([[Layout.toAddressKey(root), { address: root, state }]])
   const writes: Array<Effect.Effect<void>> = []
-  const addChild = Effect.fnUntraced(function*(parent: Layout.Address, address: Layout.Address) {
+  const removeOrUnlinkChild = Effect.fnUntraced(function*(parent: Layout.Address, address: Layout.Address) {
     const link = Layout.keyOf(tx, address, "parent", [parent.workflow, parent.id])
     const [state, { hasMore, parents }] = yield* allReads([Layout.readState(tx, address), readParentLinks(tx, address)])
-    const isShared = hasMore || parents.some(({ address }) => !removed.has(Layout.toAddressKey(address)))
-    const isOwned = parents.some(({ address }) => Layout.toOwner(address) === state?.owner)
-    if (state !== undefined && isOwned && !isShared) removed.set(Layout.toAddressKey(address), { address, state })
-    else writes.push(Effect.sync(() => tx.clear(link)))
+    const hasRemainingParent = hasMore || parents.some(({ address }) => !removed.has(Layout.toAddressKey(address)))
+    const wasStartedByParent = parents.some(({ address }) => Layout.toOwner(address) === state?.owner)
+    if (state !== undefined && wasStartedByParent && !hasRemainingParent) {
+      removed.set(Layout.toAddressKey(address), { address, state })
+    } else writes.push(Effect.sync(() => tx.clear(link)))
   })
   for (const { address, state } of removed.values()) {
     if (!Layout.isFinished(state)) return yield* removalRefused(address, "unfinished")
-    const [children, offers, results] = yield* allReads([
-      readPaths(tx, address, "child"),
-      readPaths(tx, address, "value", `offer/${DURABLE_QUEUE_PREFIX}`),
-      readPaths(tx, address, "deferred", DURABLE_QUEUE_PREFIX)
+    const [children, queueOffers, queueResults] = yield* allReads([
+      readEntryNames(tx, address, "child"),
+      readEntryNames(tx, address, "value", `offer/${DURABLE_QUEUE_PREFIX}`),
+      readEntryNames(tx, address, "deferred", DURABLE_QUEUE_PREFIX)
     ])
-    yield* allReads(children.map(([workflow, id]) => addChild(address, { workflow, id })))
-    for (const { id, type } of [...offers, ...results].flatMap(([name]) => toQueueJob(name) ?? [])) {
+    yield* allReads(children.map(([workflow, id]) => removeOrUnlinkChild(address, { workflow, id })))
+    for (const { id, type } of [...queueOffers, ...queueResults].flatMap(([name]) => toQueueJob(name) ?? [])) {
       writes.push(eraseJob(genericJobScope(tx, type), id))
     }
     writes.push(erase(tx, address, state))

@@ -1,9 +1,11 @@
 /**
  * Derives the idempotency keys that an execution passes to other systems, so that a repeated activity does not charge
- * twice. A key follows from its name and from the _salt_, which tells the execution from others with its id.
+ * twice. A key is derived from the name that the application gives it, the execution's id and its `salt`. The salt is a
+ * stored value that distinguishes the execution from an earlier or later one with the same id.
  *
- * An activity can have compensations of its own. If they refund the charge of a failed attempt, the next attempt must
- * charge again. Its keys therefore also depend on which earlier attempts have compensated.
+ * A retry normally gets the same key. But an activity can have compensations of its own: attempt 1 charges, fails and
+ * refunds. With the same key, the provider would ignore the charge of attempt 2. A key therefore also depends on the
+ * latest earlier attempt whose compensations have begun.
  */
 import * as Effect from "effect/Effect"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
@@ -29,14 +31,14 @@ interface Attempt {
 export const toKey = (salt: string, compensatedAttempts: string, executionId: string, name: string): string =>
   deriveIdentity(`${salt}/${compensatedAttempts}`, executionId, name)
 
-/** The compensated attempts of a workflow's function, which has no earlier attempt. */
-const NO_ATTEMPT = "0"
+/** The value of `compensatedAttempts` if no attempt has compensated. Each one that has appends `/` and its number. */
+const NONE_COMPENSATED = "0"
 
 /** Returns the key that a workflow's function derives outside its activities, as for a `compensable` request. */
 export const toFunctionKey = (salt: string, executionId: string, name: string): string =>
-  toKey(salt, NO_ATTEMPT, executionId, name)
+  toKey(salt, NONE_COMPENSATED, executionId, name)
 
-/** Derives the keys of a workflow's function, or of one attempt of an activity. */
+/** The code that asks for a key: the workflow's function, or one attempt of an activity. Activities can be nested. */
 export class KeyScope {
   /** Whether the scope's own compensations have begun, or a compensation has called its activity. */
   isCompensating: boolean
@@ -49,7 +51,7 @@ export class KeyScope {
     this.isCompensating = attempt?.outer.isCompensating ?? false
   }
 
-  /** The name under which the history records that the scope's compensations begin. */
+  /** The name of the note that the history gets when this scope's compensations begin. `marks.noted` has all notes. */
   get compensationNote(): string {
     return this.#attempt ? Layout.compensationOf(this.#attempt.name, this.#attempt.number) : Layout.COMPENSATION
   }
@@ -58,9 +60,12 @@ export class KeyScope {
     return toKey(this.#run.salt, this.#compensatedAttempts(), this.#run.address.id, name)
   }
 
-  /** Lists the latest earlier attempt that has compensated, for this activity and each one around it, as in `0/2`. */
+  /**
+   * Lists the latest earlier attempt that has compensated, for this activity and each one around it. In attempt 3 of an
+   * activity whose attempt 2 has refunded, the result is `0/2`.
+   */
   #compensatedAttempts(): string {
-    if (this.#attempt === undefined) return NO_ATTEMPT
+    if (this.#attempt === undefined) return NONE_COMPENSATED
     const { name, number, outer } = this.#attempt
     let earlier = number - 1
     while (earlier > 0 && !this.#run.loop.marks.noted.has(Layout.compensationOf(name, earlier))) earlier--

@@ -1,21 +1,22 @@
 /**
  * Runs the transactions of a workflow's run under the lease of its job, so that only one run at a time extends a
- * history. Otherwise a process could stall in an activity, lose its lease, and then overwrite the step that the next
- * run has recorded and acted on. The _state row_ has the execution's status and any requested interrupt.
+ * history. Otherwise a process could stall in an activity, lose its lease, and then overwrite a result that the next
+ * run has recorded and acted on.
  *
- * A _run_ is one pass of a process through the workflow's function, and a _step_ is an activity's stored result. The
- * _job row_ holds the current lease's fencing token.
+ * Each transaction needs two rows: the job's row, with the lease's fencing token, and the execution's state row, with
+ * its status and any requested interrupt. Reading them for every step (the commit of an activity's result) would cost a
+ * round trip, so this class remembers them.
  *
  * Owner: the job handler (`workflows/worker/worker.ts`). A run that is kept in memory continues under another lease.
  *
- * 1. Every transaction first checks the fencing token. If the lease is lost or the store has changed, the
- *    transaction ends with interruption, and so does every later one.
+ * 1. Every transaction first checks the fencing token. If the lease is lost, or the store may have lost commits
+ *    (`epoch`), the transaction ends with interruption, and so does every later one.
  * 2. A failure of the store is retried, or loses the lease. The workflow's code never sees it.
- * 3. A transaction predicts that the job row is as the run last saw it. The store validates that with the commit, so a step
- *    is one round trip.
- * 4. The state row is read again only after the job row has changed or the run has written it. An interrupt therefore
- *    also changes the job row. `resume` only sets `isResumed` in the state row, so a transaction that must not
- *    overwrite that flag reads the state itself.
+ * 3. A transaction assumes that the job's row is as the run last saw it (`speculate`). The store validates that with
+ *    the commit, so a step is one round trip.
+ * 4. The state row is read again only after the job's row has changed or the run has written the state. To be noticed,
+ *    an interrupt therefore also changes the job's row. An operator's `resume` does not: it only sets `isResumed` in
+ *    the state row, so a transaction that must not overwrite that flag reads the state itself.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -61,8 +62,8 @@ export class Lease {
   readonly #address: Address
   readonly #jobKey: Tuple.KeyRange
   readonly #stateKey: Uint8Array
-  /** The rows as the run last saw them. The commit validates them, which saves a step the round trip of a read. */
-  #rows: LeasedRows | undefined
+  /** The rows as the run last saw them (3), or `undefined` if the next transaction must read them. */
+  #lastSeenRows: LeasedRows | undefined
 
   constructor(tenant: TenantRuntime, address: Address, token: Uint8Array, rows: LeasedRows | undefined) {
     this.token = token
@@ -73,12 +74,12 @@ export class Lease {
     const jobKey = getJobKeys(tenant.prefix, jobTypeOf(address.workflow)).job(address.id)
     this.#jobKey = { begin: jobKey, end: Bytes.keyAfter(jobKey) }
     this.#stateKey = Bytes.intern(keyOf(tenant, address, "state"))
-    this.#rows = rows
+    this.#lastSeenRows = rows
   }
 
   /** Makes the next transaction read the state row. */
   forgetRows(): void {
-    this.#rows = undefined
+    this.#lastSeenRows = undefined
   }
 
   /** Resets `lostRuns`, in the transaction that records a step. */
@@ -86,7 +87,10 @@ export class Lease {
     return this.lostRuns > 0 ? this.#updateJob(tx, () => ({ expiredLeases: 0 })) : Effect.void
   }
 
-  /** Changes the job row, so that the commit of an interrupted transaction has been applied or never will be. */
+  /**
+   * Ends the doubt about a transaction that was interrupted while its commit was under way. That transaction has read
+   * the job's row, so after this change of the row it either has been applied or never will be.
+   */
   get fence(): Effect.Effect<void> {
     const write = (tx: Attempt) => this.#updateJob(tx, ({ revision }) => ({ revision: revision + 1 }))
     return this.commit(() => Effect.void, write)
@@ -121,25 +125,25 @@ export class Lease {
     transactor?: Transactor<E>
   ): Effect.Effect<A, E> {
     const body = (tx: Attempt) => {
-      const known = this.#rows
-      if (known !== undefined) speculate(tx, this.#jobKey, known.jobRow)
-      const stateRow = known === undefined ? tx.prefetch(() => [this.#stateKey]) : Effect.void
+      const lastSeen = this.#lastSeenRows
+      if (lastSeen !== undefined) speculate(tx, this.#jobKey, lastSeen.jobRow)
+      const stateRow = lastSeen === undefined ? tx.prefetch(() => [this.#stateKey]) : Effect.void
       return Effect.flatMap(
         // Heartbeats renew the lease in another row. That row is not read, so they cause no conflict.
         allReads([tx.get(this.#jobKey.begin), read(tx), stateRow]),
         ([jobRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
           if (this.isLost || tx.epoch !== this.epoch || jobRow === undefined) return Effect.fail(LEASE_LOST)
-          const isKnown = known !== undefined && Tuple.equalsBytes(jobRow, known.jobRow)
-          if (!isKnown) {
+          const isJobUnchanged = lastSeen !== undefined && Tuple.equalsBytes(jobRow, lastSeen.jobRow)
+          if (!isJobUnchanged) {
             const job = decodeRow(jobRow)
             if (!isLeasedWith(job, this.token)) return Effect.fail(LEASE_LOST)
             this.lostRuns = job.expiredLeases
           }
-          return Effect.flatMapEager(isKnown ? Effect.succeed(known.state) : this.#readState(tx), (state) => {
+          return Effect.flatMapEager(isJobUnchanged ? Effect.succeed(lastSeen.state) : this.#readState(tx), (state) => {
             tx.onCommit.push(() => {
               this.state = state
               const isChanged = tx.hasSet(this.#stateKey) || tx.hasSet(this.#jobKey.begin)
-              this.#rows = isChanged ? undefined : { jobRow, state }
+              this.#lastSeenRows = isChanged ? undefined : { jobRow, state }
             })
             return write(tx, value, state)
           })

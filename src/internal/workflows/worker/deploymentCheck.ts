@@ -39,27 +39,35 @@ export interface ReplayProblem {
   readonly message: string
 }
 
-/** Delivers events until none is left. A run that cannot receive all the recorded ones (`isBehind`) has diverged. */
-const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayProblem | undefined> {
+/**
+ * Alternately lets the workflow's function run, and gives it its next event, until none is left. Returns the first
+ * problem. A function that stops before the point that earlier runs have reached (`isBehind`) has diverged.
+ */
+const replayHistory = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayProblem | undefined> {
   const { history, loop } = run
   const isInterrupted = loop.isMarked(INTERRUPT)
   let deliveredAt = run.now
   for (let iterations = 1;; iterations++) {
+    // This loop is awake, so the run need not wake it.
     run.isChanged = true
     const progress = loop.run()
+    // `mismatch` describes a stored value that the new schemas cannot decode.
     if (run.mismatch !== undefined) return { kind: "undecodable", message: run.mismatch }
-    // An execution that has received an interrupt has gone on to its compensations.
+    // A reused name is ignored after an interrupt, because the execution has then gone on to its compensations.
     if (run.reusedName !== undefined && !isInterrupted) return { kind: "divergence", message: run.reusedName }
     if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
-    const limit = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
+    const deadline = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
     if (progress === "yielded" || iterations % Replay.ITERATIONS_PER_SLICE === 0) yield* Effect.yieldNow
+    // The function has ended, and waits until its result is ready to be stored. Nothing is stored here.
     else if (run.isEnding) loop.release(Replay.PREPARED)
     else if (!loop.fibers.isBusy && Replay.deliver(run)) deliveredAt = run.now
     else if (loop.fibers.isBusy || (Replay.isBehind(run) && Replay.mayCatchUp(run, { isPatient: false }))) {
-      if (run.now >= limit) return { kind: "timeout", message: Replay.BLOCKED }
-      yield* run.sleepUntil(limit)
+      // The function waits for something that is not an event, such as a promise or a semaphore.
+      if (run.now >= deadline) return { kind: "timeout", message: Replay.BLOCKED }
+      yield* run.sleepUntil(deadline)
     } else if (Replay.isBehind(run)) return { kind: "divergence", message: Replay.describeDivergence(run) }
     else {
+      // The recorded history is replayed. Continue with the signals and timers that have arrived since (2).
       loop.catchUp()
       const next = loop.nextArrival(history.readAt)
       if (next === undefined || (run.isFinalizing && next.wait.key !== START)) return undefined
@@ -116,5 +124,5 @@ export const checkReplay = Effect.fnUntraced(function*<E>(
     startFunction(run, checkAndExecute, recordOffers(run.services.context, { isResumed: false }))
     return run
   })
-  return (yield* Effect.acquireUseRelease(start, follow, (run) => run.close)) ?? keyProblem
+  return (yield* Effect.acquireUseRelease(start, replayHistory, (run) => run.close)) ?? keyProblem
 })

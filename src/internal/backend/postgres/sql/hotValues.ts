@@ -1,9 +1,13 @@
 /**
- * Hot keys, whose cost does not grow while an old snapshot keeps PostgreSQL from removing their dead versions
- * (`docs/decisions/0074-hot-keys.md`). Every access to a row of `data` visits all of its versions. A key that has
- * several therefore becomes hot: its row is never written again, and its value moves to `hot_values`. The index of that
- * table orders a key's versions by generation, so a lookup finds the newest first. A _generation_ is a short series of
- * writes to a key, and is named by the commit version of the first.
+ * Keeps frequently written keys fast while a long transaction, such as `pg_dump`, holds an old snapshot
+ * (`docs/decisions/0074-hot-keys.md`). PostgreSQL then keeps every old version of a row, and each lookup in `data`, the
+ * main table, visits them all. A counter that every commit writes would become slower with each commit.
+ *
+ * Such a key therefore becomes _hot_: its row in `data` is never written again, and its value moves to `hot_values`.
+ * The index of that table includes a `generation`, a commit version that is raised after every few writes. The live row
+ * thus moves ahead of its dead versions, and a backward scan finds it first.
+ *
+ * In the SQL, `s` is the quoted schema name, `d` a row of `data`, and `h` or `u` a row of `hot_values`.
  *
  * Owner: the commit that holds the lock of the key's partition (normally its tenant).
  *
@@ -51,10 +55,11 @@ BEGIN
 END $$`
 
 /**
- * Builds the statement that gives a hot key a value, or a tombstone if that is NULL. The expression `value` can refer to
- * the old one as `u.value`. A new generation begins every `GENERATION_WRITES` writes. One also begins if the current one
- * is closer to `oldest`, the oldest version in the conflict log, than to `version`, so that a key in use stays hot.
- * `row` saves the lookup, unless it is NULL.
+ * Builds the statement that gives a hot key a value, or a tombstone if that is NULL. The expression `value` can refer
+ * to the old one as `u.value`. `row` is the row's `ctid`, which saves the lookup, or NULL.
+ *
+ * The commit's `version` becomes the new generation every `GENERATION_WRITES` writes. It also does if the generation is
+ * in the older half of the conflict log, which begins at `oldest`, so that (3) does not delete a key that is in use.
  */
 export const writeHot = (s: string, key: string, row: string, value: string, version: string, oldest: string): string =>
   `UPDATE ${s}.hot_values u SET value = ${value}, writes = (u.writes + 1) % ${GENERATION_WRITES},

@@ -1,6 +1,7 @@
 /**
- * Reports whether a server has unfinished work, and when it next has some. Tests and `Tenant.runUntilIdle` use this to
- * wait until nothing is left to do (`store/tenant/idleChecks.ts`).
+ * Tells tests and `Tenant.runUntilIdle` whether a server still has work, so that they neither return too early nor wait
+ * forever. They ask two questions (`store/tenant/idleChecks.ts`): an `IdleCheck` describes the work that is unfinished
+ * now, and a `DueCheck` returns the time of the next work, or `NOW` while some is in progress.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -34,7 +35,7 @@ export const describeStoredWork = Effect.fnUntraced(function*(tx: Attempt, keys:
 export const checkStartedServer = (server: ServerInstance): IdleCheck =>
   Effect.suspend(() => {
     const { inFlight, keys, name, options, tenant } = server
-    // A consumer that waits is in flight too.
+    // `inFlight` also counts a consumer that only waits for messages, which is not work.
     const waitingCount = server.isConsumerIdle ? 1 : 0
     const running = inFlight.count > waitingCount ? [`${name}: ${RUNNING_WORK}`] : []
     if (!options.consume || isEnded(server)) return Effect.succeed(running)
@@ -45,11 +46,15 @@ export const checkStartedServer = (server: ServerInstance): IdleCheck =>
 /** The times until which servers wait before they try a failed message or an unreadable state again. */
 export const retryTimes = new WeakMap<ServerInstance, number>()
 
+/**
+ * Records a long delay before a retry, so that `runUntilIdle` can return instead of waiting for it. A short delay is
+ * not recorded, and so counts as work in progress.
+ */
 export const recordRetryTime = (server: ServerInstance, nowMillis: number, delayMillis: number): void => {
   if (delayMillis > MAX_AWAITED_RETRY_MILLIS) retryTimes.set(server, nowMillis + delayMillis)
 }
 
-/** Returns whether a handler or an action is running. A consumer that waits is in flight too. */
+/** Returns whether a handler or an action is running. A consumer that waits for messages or a retry does not count. */
 export const isRunning = (server: ServerInstance, nowMillis: number): boolean => {
   const waitsToRetry = (retryTimes.get(server) ?? NOW) > nowMillis
   const waitingCount = server.isConsumerIdle || waitsToRetry ? 1 : 0
@@ -69,6 +74,7 @@ export const readDueMillis = (tx: Attempt, keys: ServerKeys, lockTimeoutMillis: 
     }
   )
 
+/** Returns when a started server next has work in this process, or `Infinity` if it has none. */
 export const dueOfStartedServer = (server: ServerInstance): DueCheck => () =>
   Effect.flatMap(Clock.currentTimeMillis, (nowMillis) => {
     const { keys, options, tenant } = server

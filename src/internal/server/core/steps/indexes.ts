@@ -1,10 +1,14 @@
 /**
- * The pipeline's step between a handler and its reply: it updates the indexes for the new state, so the next message
- * and its `find` see that state's entries.
+ * Updates the secondary indexes, which find servers by keys computed from their states, after each handler. It cannot
+ * wait for the end of the batch: the next handler's `find` must see the new keys, and a duplicate in a unique index
+ * must be known before the reply is sent.
  *
- * A call that violates a unique index is undone like a call that fails with its declared error. Any other rejected
- * message aborts the transaction, and its source dead-letters it at once or fails its sender. A unique key that cannot be
- * checked yet blocks its message, like an uncaught `IndexNotReady`.
+ * An index can reject the new state:
+ *
+ * - A call that violates a unique index is undone, and fails with `UniqueViolation` as with a declared error.
+ * - If a unique key cannot be checked yet, the message is retried later, as after an uncaught `IndexNotReady`.
+ * - Any other rejection aborts the transaction. A queued message is then dead-lettered at once, and the sender of a
+ *   direct one gets the failure.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -20,39 +24,40 @@ import { HandlerCrash, type HandlerResult, type IncomingMessage, unchangedResult
 import type { Batch } from "../pipeline/model.ts"
 import { timeEncoding } from "../pipeline/slowEncoding.ts"
 
-/** Returns the handler's result, or the result that replaces it. `state` is the state that the handler received. */
+/** Returns the handler's result, or the failure that replaces it after a `UniqueViolation`. */
 export const updateIndexes = (
   batch: Batch,
   input: IncomingMessage,
-  state: unknown,
+  previousState: unknown,
   handled: HandlerResult
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { loaded, invoker, server, tx } = batch
   const { caller, message } = input
-  const isNew = batch.indexWriter?.isNew ?? loaded.stored === undefined
+  const isNewServer = batch.indexWriter?.isNew ?? loaded.stored === undefined
   const isDeferred = caller !== undefined && handled.outcome === "noReply"
   // A lock, a deferred reply or a write of `init` stores a new server although its state is unchanged (`finish.ts`).
   const needsStoredServer = loaded.hasInitWrites === true || handled.locks || isDeferred
-  const mayCreate = isNew && needsStoredServer
-  const mayStoreState = handled.state !== state || mayCreate
+  const mayCreateServer = isNewServer && needsStoredServer
+  const mayStoreState = handled.state !== previousState || mayCreateServer
   if (!mayStoreState || handled.terminates === true) return Effect.succeed(handled)
-  const hasIndexes = server.definition.indexes.length > 0
+  const declaresIndexes = server.definition.indexes.length > 0
   const wasIndexed = (batch.indexWriter ?? loaded.header).indexes?.[0] !== undefined
-  if (!hasIndexes && !isNew && !wasIndexed) return Effect.succeed(handled)
-  // A backfill computes the keys from the stored state, so they must not depend on what storing it would drop.
+  // Even if this code declares no index, another version of the application may have registered one.
+  if (!declaresIndexes && !isNewServer && !wasIndexed) return Effect.succeed(handled)
+  // Index the state as it will be read back. An index that is built later sees only that, and must get the same keys.
   const normalize = () =>
     batch.normalize(handled.state) ?? server.codec.preview(server.keys.state, undefined, handled.state)
-  const next = hasIndexes ? timeEncoding(batch, input, normalize) : { value: handled.state }
+  const storedForm = declaresIndexes ? timeEncoding(batch, input, normalize) : { value: handled.state }
   // The state does not match its schema. It is never stored.
-  if (next === undefined) return Effect.succeed(handled)
+  if (storedForm === undefined) return Effect.succeed(handled)
   batch.indexWriter ??= new IndexWriter(server, tx, loaded.header, loaded)
-  return Effect.flatMapEager(batch.indexWriter.update(next.value), (rejection) => {
+  return Effect.flatMapEager(batch.indexWriter.update(storedForm.value), (rejection) => {
     if (rejection === undefined) return Effect.succeed(handled)
     if (message.kind !== "call" || !isInstanceOf(rejection, UniqueViolation)) {
       return Effect.fail(new HandlerCrash(message.tag, Cause.die(rejection)))
     }
     invoker.rollback()
-    return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(rejection), outcome: "rejected" })
+    return Effect.succeed({ ...unchangedResult(previousState), reply: Exit.fail(rejection), outcome: "rejected" })
   })
 }
 

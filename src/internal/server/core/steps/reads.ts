@@ -1,4 +1,8 @@
-/** What the history, the indexes and the events read. A batch fetches it with the server's header, to save a round trip. */
+/**
+ * Names the keys that the message history, the indexes and the event logs will need while a batch of messages is
+ * handled. The core fetches them together with the server's header. If each feature read its keys only when it ran,
+ * each would add a round trip to the batch.
+ */
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { needsWarmUp } from "../../../store/transaction/reads/warmUp.ts"
 import type { Definition } from "../../definition/model.ts"
@@ -8,9 +12,15 @@ import type { ServerKeys } from "../../storage/layout.ts"
 
 export { prefetchHistory } from "../../features/history/storage.ts"
 
-/** Returns the key of the catalog of indexes. A process reads it when it creates a server, even if it knows no index. */
+/**
+ * Returns the key of the catalog, the stored list of a definition's indexes. A process reads it when it creates a
+ * server, even if its own code declares no index, because another version of the application may have registered one.
+ */
 export const catalogKey = (keys: ServerKeys): Uint8Array => Catalogs.prefixOf(keys.ref.indexes)
 
-/** Returns the key that every event overwrites, if reading it spares the commit a read from disk (`warmUp.ts`). */
+/**
+ * Returns the key that every event of the server overwrites. Its value is not needed. Reading it loads its page into
+ * PostgreSQL's memory, so that the commit does not wait for the disk while it holds the tenant's lock (`warmUp.ts`).
+ */
 export const eventLogReads = (tx: Attempt, { events, name }: Definition, keys: ServerKeys): ReadonlyArray<Uint8Array> =>
   events !== undefined && needsWarmUp(tx) ? [getEventLogKeys(tx.prefix, name, keys.tuid).head] : []

@@ -1,10 +1,13 @@
 /**
- * Admission limits the unanswered calls of a process, each of which holds a ticket. But a call that waits for a
- * deferred reply, a lock, a crashing server or an absent host puts no load on a host. Enough calls to locked servers
- * would hold all tickets, and calls to healthy servers would fail with `Overloaded` while the hosts are idle.
+ * Stops counting the calls that put no load on a host against the limits of admission.
  *
- * A review therefore reads the queues of some servers, and releases the tickets of such calls. A line is the calls of
- * this tenant layer to one server.
+ * Admission limits the unanswered calls of a process: for each server, and for all hosts of a definition together. A
+ * sent call holds a `Ticket`, which counts against these limits. But a call that waits for a deferred reply, a lock, a
+ * crashing server or an absent host keeps no host busy. Enough calls to locked servers would use up the hosts' limit,
+ * and calls to healthy servers would fail with `Overloaded` while the hosts are idle.
+ *
+ * A periodic _review_ therefore reads the queues of some servers, and releases the tickets of such calls. A
+ * `ServerLine` has this process's calls to one server, and a `LineGroup` has the lines of one definition.
  *
  * Owner: one fiber for each `Admission`, which runs only while calls wait for admission.
  *
@@ -41,16 +44,18 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
   let delayMillis = MIN_DELAY_MILLIS
   let sampleSize = FEW_SERVERS
   while (group.waitingCount > 0) {
-    releasePassedOver(group)
+    releaseWithoutReading(group)
     const lines = takeSample(group, sampleSize)
     if (lines.length > 0) {
-      const foundCount = yield* examine(group.tenant, lines)
-      const wasFruitful = foundCount > lines.length / 2
+      const releasingCount = yield* releaseFromStoredQueues(group.tenant, lines)
+      const mostHadCallsToRelease = releasingCount > lines.length / 2
+      // If the hosts have answered nothing for a while, let a trial call through, to learn whether they are really
+      // busy.
       for (const host of group.hosts) {
         for (const workClass of SHARED_CLASSES) host.probeIfStalled(workClass)
       }
-      sampleSize = wasFruitful ? Math.min(MANY_SERVERS, SAMPLE_GROWTH_FACTOR * sampleSize) : FEW_SERVERS
-      delayMillis = wasFruitful ? MIN_DELAY_MILLIS : Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
+      sampleSize = mostHadCallsToRelease ? Math.min(MANY_SERVERS, SAMPLE_GROWTH_FACTOR * sampleSize) : FEW_SERVERS
+      delayMillis = mostHadCallsToRelease ? MIN_DELAY_MILLIS : Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
     }
     yield* Effect.sleep(delayMillis)
   }
@@ -64,10 +69,11 @@ export const releaseAbandoned = (group: LineGroup): void => {
 }
 
 /**
- * Frees the hosts' limit of the calls that evidently do not wait for a busy host, for example because their host has
- * answered a later call. This needs no read. An abandoned ticket is one whose caller has left.
+ * Takes a call off the hosts' limit (`releaseHost`) if answers to other calls show that it does not wait for a busy
+ * host (`isPassedOver`), for example because its host has answered a later call. `isAbandoned` means that the caller
+ * has left.
  */
-const releasePassedOver = (group: LineGroup): void => {
+const releaseWithoutReading = (group: LineGroup): void => {
   for (const line of Array.from(group.queuedLines)) {
     for (const ticket of line.queued.values) {
       if (ticket.countsForHost && ticket.isPassedOver) ticket.releaseHost()
@@ -86,8 +92,8 @@ const takeSample = ({ process, queuedLines }: LineGroup, size: number): Readonly
   const lines: Array<ServerLine> = []
   for (const line of queuedLines) {
     if (lines.length === size) break
-    const isInTheWay = line.hasWaiters || line.queued.values.some((ticket) => ticket.countsForHost)
-    if (isInTheWay && line.queued.first!.queued!.millis <= latestMillis) lines.push(line)
+    const mayBlockOthers = line.hasWaiters || line.queued.values.some((ticket) => ticket.countsForHost)
+    if (mayBlockOthers && line.queued.first!.queued!.millis <= latestMillis) lines.push(line)
   }
   for (const line of lines) {
     queuedLines.delete(line)
@@ -105,8 +111,11 @@ const readServer = (tx: Attempt, { keys }: ServerLine) =>
     })
   )
 
-/** Reads the servers, releases their waiting calls, and returns the number of servers that had any. */
-const examine = Effect.fnUntraced(function*(tenant: TenantRuntime, lines: ReadonlyArray<ServerLine>) {
+/**
+ * Reads the servers' queues, releases tickets by (1) and (2), and returns the number of servers that had any to
+ * release.
+ */
+const releaseFromStoredQueues = Effect.fnUntraced(function*(tenant: TenantRuntime, lines: ReadonlyArray<ServerLine>) {
   // Only these calls are certain to be in the snapshot that is read.
   const ticketsOfLines = lines.map((line) => line.queued.values)
   const read = (tx: Attempt) => allReads(lines.map((line) => readServer(tx, line)))
@@ -115,17 +124,17 @@ const examine = Effect.fnUntraced(function*(tenant: TenantRuntime, lines: Readon
     runTransaction(tenant, read, { maxAttempts: 1, workClass: "delivery" }),
     () => []
   )
-  let foundCount = 0
+  let releasingCount = 0
   for (const [index, { isStuck, length }] of servers.entries()) {
     const tickets = ticketsOfLines[index]!
     // If the queue has fewer messages than this process has tickets, the oldest calls have left it.
     const dequeuedCount = Math.max(0, tickets.length - length)
     const dequeued = tickets.slice(0, dequeuedCount).filter((ticket) => !ticket.isReleased)
     const stuck = isStuck ? tickets.filter((ticket) => ticket.countsForHost) : []
-    if (dequeued.length + stuck.length > 0) foundCount++
+    if (dequeued.length + stuck.length > 0) releasingCount++
     for (const ticket of dequeued) ticket.onDequeued()
     for (const ticket of stuck) ticket.releaseHost()
     if (!isStuck) tickets.forEach((ticket) => ticket.onStillQueued())
   }
-  return foundCount
+  return releasingCount
 })

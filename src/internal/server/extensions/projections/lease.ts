@@ -1,22 +1,23 @@
 /**
- * Chooses the one runner of a projection that is active (`docs/decisions/0047-projections.md`).
+ * Chooses the one process that delivers events to a projection's handler (`docs/decisions/0047-projections.md`). Each
+ * process that builds the projection has a _runner_. If all of them delivered, each event would be handled many times.
+ * So one runner holds a lease, and the others are standbys that take over if it dies.
  *
- * Every process may have a runner, but only the owner of the lease delivers events to the projection's handler. The
- * other runners are standbys. The runners talk through one watched key, the signal. A standby writes a probe there to
- * ask whether the owner is alive, and the owner answers by overwriting it. If the owner crashes and an event arrives,
- * the probe stays unanswered, and a standby takes over.
+ * The holder sends no heartbeats, so that an idle projection costs nothing. Instead a standby asks whether it is alive:
+ * it writes a _probe_ to the projection's `signal` key, which all runners watch, and the holder answers by overwriting
+ * it.
  *
  * Owner: one runner, whose fiber alternates between `acquire` and `hold`.
  *
- * 1. The owner of the lease does not renew it. A standby that sees unconsumed events and no progress writes a probe,
- *    and the owner answers it. An idle projection therefore has no timer, and a lone runner writes no heartbeats.
+ * 1. The holder does not renew the lease. A standby probes only when it sees unconsumed events and no progress. An idle
+ *    projection therefore has no timer, and a lone runner writes no heartbeats.
  * 2. A standby takes the lease when one probe has stayed unanswered, without any progress, for the timeout in the
  *    lease. Only the time between its own successful checks counts, and each check counts for little more than one
  *    interval. An unavailable store, or a freeze of the standby, therefore causes no takeover.
- * 3. Every transaction that changes the owner also changes the signal, which all runners watch.
+ * 3. Every transaction that changes the holder also changes the signal.
  * 4. If the projection's row is missing, a runner writes it again, unless the signal says that an operator removed it.
- * 5. A runner that waits after a failure requests a retry when the failing event's server is killed, which erases the
- *    event. Otherwise it could wait forever for an event that no status names and no operator can skip.
+ * 5. Killing a server erases its events. If a runner is waiting to retry one of them, it ends that wait. Otherwise it
+ *    could wait forever for an event that an operator can neither see nor skip.
  * 6. A process that only works until it is idle (`runUntilIdle`) may end before its probe times out. It therefore
  *    writes the wall-clock time into its probe (`nextDueMillis`). A later call, in any process, takes the lease if that
  *    probe is older than the timeout and there was no progress.
@@ -56,7 +57,10 @@ export interface Backoff {
   readonly untilMillis: number
 }
 
-/** What a standby does after a check. */
+/**
+ * The result of a check by a standby. `Idle` waits for a new event, and `Waiting` checks again after `millis`.
+ * `silence` measures for how long the holder has shown no sign of life (2).
+ */
 type Step =
   | { readonly _tag: "Acquired" }
   | { readonly _tag: "Stopped"; readonly reason: string }
@@ -74,25 +78,29 @@ export const isBackingOff = (backoff: Backoff | undefined, position: Uint8Array,
   backoff !== undefined && failure?.retries === backoff.retries && Tuple.equalsBytes(backoff.position, position)
 
 /** Returns the time for which a runner must still wait after its own failure. */
-const remainingMillis = ({ failure, position }: ProjectionRow, backoff: Backoff | undefined, nowMillis: number) =>
-  isBackingOff(backoff, position, failure) ? backoff!.untilMillis - nowMillis : 0
+const remainingBackoffMillis = (
+  { failure, position }: ProjectionRow,
+  backoff: Backoff | undefined,
+  nowMillis: number
+) => isBackingOff(backoff, position, failure) ? backoff!.untilMillis - nowMillis : 0
 
 export class Lease {
   readonly #cursor: ProjectionCursor
   readonly #changes: Changes
   readonly #registration: Registration
-  readonly #onOldest: (millis: number) => void
+  /** Gives the lag metric the time of the oldest unconsumed event, or `Infinity` if there is none. */
+  readonly #reportOldestEvent: (millis: number) => void
 
   constructor(
     cursor: ProjectionCursor,
     changes: Changes,
     registration: Registration,
-    onOldest: (millis: number) => void
+    reportOldestEvent: (millis: number) => void
   ) {
     this.#cursor = cursor
     this.#changes = changes
     this.#registration = registration
-    this.#onOldest = onOldest
+    this.#reportOldestEvent = reportOldestEvent
   }
 
   /** Waits until this runner has the lease. */
@@ -106,7 +114,7 @@ export class Lease {
         const nowMillis = yield* monotonicTimeMillis
         const step: Step = yield* runTransaction(tenant, (tx) => this.#check(tx, nowMillis, backoff, silence))
         if (step._tag === "Acquired") return
-        this.#onOldest(step._tag === "Waiting" ? step.oldestMillis : Infinity)
+        this.#reportOldestEvent(step._tag === "Waiting" ? step.oldestMillis : Infinity)
         if (step._tag === "Stopped" && step !== previous) yield* logWarning(`${label} ${step.reason}`)
         previous = step
         const changed = backoff === undefined ? signal : Effect.raceFirst(signal, kill)
@@ -137,7 +145,7 @@ export class Lease {
     const read = Effect.fnUntraced(function*(tx: Attempt) {
       const row = (yield* keys.read(tx, "snapshot"))?.value
       if (row === undefined || (row.lease !== null && row.lease.owner !== lease.owner)) return false
-      if (remainingMillis(row, backoff, yield* monotonicTimeMillis) > 0) return false
+      if (remainingBackoffMillis(row, backoff, yield* monotonicTimeMillis) > 0) return false
       return (yield* readBacklog(tx, keys, row.position, 1)).count > 0
     })
     return runTransaction(tenant, read)
@@ -152,7 +160,7 @@ export class Lease {
         const row = stored?.value
         if (row === undefined || (yield* readBacklog(tx, keys, row.position, 1)).count === 0) return Infinity
         const { lease, position } = row
-        const delayMillis = remainingMillis(row, backoff, yield* monotonicTimeMillis)
+        const delayMillis = remainingBackoffMillis(row, backoff, yield* monotonicTimeMillis)
         const retryMillis = tx.timeMillis + delayMillis
         if (lease === null || lease.owner === own.owner) {
           return delayMillis > MAX_AWAITED_RETRY_MILLIS
@@ -177,21 +185,18 @@ export class Lease {
   // --- internal ---
 
   #untilNextCheck(step: Step): Effect.Effect<void> {
-    // The delay after an append gives the owner time to consume it, and limits the reads of a standby.
+    // The delay after an append gives the holder time to consume it, and limits the reads of a standby.
     if (step._tag === "Idle") return Effect.andThen(this.#changes.log, Effect.sleep(step.intervalMillis))
     if (step._tag === "Waiting" && step.millis < Infinity) return Effect.sleep(step.millis)
     return Effect.never
   }
 
-  /**
-   * One check by a standby: takes the lease if it is free or has expired, and otherwise probes or waits. `before` says
-   * for how long the earlier checks have seen no change of the projection's row and signal.
-   */
+  /** One check by a standby: takes the lease if it is free or has expired, and otherwise probes or waits. */
   #check(
     tx: Attempt,
     nowMillis: number,
     backoff: Backoff | undefined,
-    before: Silence | undefined
+    earlierSilence: Silence | undefined
   ): Effect.Effect<Step> {
     return Effect.gen({ self: this }, function*(): Effect.fn.Return<Step> {
       const { keys, lease: own } = this.#cursor
@@ -205,7 +210,7 @@ export class Lease {
       if (row === undefined) return DAMAGED
       const { lease, position } = row
       const isFree = lease === null || lease.owner === own.owner
-      const delayMillis = remainingMillis(row, backoff, nowMillis)
+      const delayMillis = remainingBackoffMillis(row, backoff, nowMillis)
       if (isFree && delayMillis <= 0) return this.#take(tx, row)
       // `isolated` is the position of the failing event, once that event has failed in a batch of one.
       const waitsForOneEvent = delayMillis > 0 && row.failure !== null && row.failure.isolated.length > 0
@@ -220,8 +225,9 @@ export class Lease {
       const intervalMillis = lease.timeoutMillis / CHECKS_PER_TIMEOUT
       if (count === 0) return { _tag: "Idle", intervalMillis }
 
+      // Progress changes the row, and an answer changes the signal. Either restarts the silence.
       const fingerprint = Bytes.toLatin1(signal === undefined ? bytes : Bytes.concat(bytes, signal))
-      const silence = observeSilence(before, fingerprint, nowMillis, intervalMillis)
+      const silence = observeSilence(earlierSilence, fingerprint, nowMillis, intervalMillis)
       if (decodeSignal(signal) !== "probe") {
         if (silence.countedMillis >= intervalMillis / 2) keys.notify(tx, "probe")
       } else if (silence.countedMillis >= lease.timeoutMillis && delayMillis <= 0) return this.#take(tx, row)

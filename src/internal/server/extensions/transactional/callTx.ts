@@ -1,21 +1,22 @@
 /**
- * `callTx`: handles one call inside the caller's transaction, as a batch of one in the message pipeline.
+ * `callTx` handles one call inside the caller's transaction, so that several servers change atomically, as in a
+ * transfer between two accounts. The server that handles the call is the callee. Its handler runs in the ordinary
+ * message pipeline, as a batch of one.
  *
- * It lets several servers change atomically, as in a transfer between two accounts. The server that handles the call is
- * the callee. If A's handler calls B, and B's handler calls A, the inner call would see A's old state, and the outer
- * handler would then overwrite its result. Such a cycle is refused (3).
+ * The caller can catch the call's error and still commit, so a failed call must undo its own writes and no others (1).
+ * And if A's handler called B, and B's handler called A, the inner call would see A's old state, and the outer handler
+ * would then overwrite its result (3).
  *
- * Owner: the caller's transaction attempt. The callee's instance exists only for the call.
+ * Owner: the caller's transaction attempt. The callee's `ServerInstance` exists only for the call.
  *
- * 1. The call runs in an exclusive section, which parks the transaction's other fibers and rolls back on failure. So
- *    it takes effect completely or not at all, and concurrent calls of one transaction run one at a time. Only the
- *    callee's state and its header (the row with its version and lock) are read before the section, so those reads can
- *    overlap.
- * 2. The section has the context of the transaction, not the sandbox that keeps a calling handler pure. The callee gets
- *    its own sandbox.
- * 3. The handlers that are running in a transaction form a chain. Their states are not written yet, so a call to one of
- *    their servers is a defect.
- * 4. The callee's log lines join those of a calling handler. Otherwise they are written when the transaction has its result.
+ * 1. While the call runs, the transaction's other fibers are suspended, and a failure rolls back its writes
+ *    (`exclusiveSection`). So it takes effect completely or not at all, and concurrent calls of one transaction run one
+ *    at a time. Only the callee's state and header are fetched beforehand, so those reads can overlap.
+ * 2. A calling handler has a restricted context, its sandbox, which keeps it pure. The call runs with the full context
+ *    of the transaction instead, and the callee's handler gets a sandbox of its own.
+ * 3. A call to a server whose handler is already running in the transaction is a defect.
+ * 4. The transaction can run again, so the callee's log lines are not written at once. They are added to those of a
+ *    calling handler, or else written when the transaction has its result.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -74,7 +75,7 @@ const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
  */
 const MAX_CALLEES = 5_000
 
-const rejectCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.Effect<never> => {
+const failTooManyCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.Effect<never> => {
   const message = `${name}: a transaction can use callTx on at most ${MAX_CALLEES} servers. ${SPLIT_ADVICE}`
   tx.fail(new TransactionTooLarge({ message }))
   return abortBody(tx)
@@ -85,7 +86,7 @@ const rejectCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.E
  * wrong. A handler or job that is already running may still call, so that it can finish. A job of another tenant whose
  * gate is open is refused, because that tenant keeps starting new jobs.
  */
-const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
+const refuseIfGateClosed = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
   const { gate } = tx.keyspace as TenantRuntime
   if (fiber.getRef(CurrentInvoker) !== undefined || gate.isOpen) return Effect.void
   if (!isNewRequest(fiber) && fiber.getRef(CurrentWork)?.gate.isOpen !== true) return Effect.void
@@ -111,7 +112,8 @@ export const callTx = (
       Effect.fromResult(checkCall(recipient, tag, payload)),
       (checked) =>
         Effect.withFiber((fiber) =>
-          Effect.flatMapEager(passGate(tx, fiber), () => runCall(tx, fiber.context, behaviour, recipient.keys, checked))
+          Effect.flatMapEager(refuseIfGateClosed(tx, fiber), () =>
+            runCall(tx, fiber.context, behaviour, recipient.keys, checked))
         )
     )
     return inSendSpan(call, recipient, "callTx", tag)
@@ -148,7 +150,7 @@ const runCall = (
   if (cycle !== undefined) return Effect.die(cycle)
   const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
   const states = AttemptStates.of(tx)
-  if (states.callees.add(keys.prefixString).size > MAX_CALLEES) return rejectCallees(tx, definition)
+  if (states.callees.add(keys.prefixString).size > MAX_CALLEES) return failTooManyCallees(tx, definition)
   const server = make({
     definition,
     behaviour,
@@ -161,11 +163,11 @@ const runCall = (
   })
   server.cache.copy(states.get(definition, keys))
   const progress = new BatchProgress()
-  let undone: Batch | undefined
-  const section = withAttempt(() => {
+  let batchWithErrorReply: Batch | undefined
+  const handleAndLog = withAttempt(() => {
     const restore = restoreCurrentServer(tx)
     const reply = Effect.catch(handleCall(server, tx, call, progress), (failure) => {
-      if (failure._tag === "ErrorReply") undone = failure.batch
+      if (failure._tag === "ErrorReply") batchWithErrorReply = failure.batch
       return toCallerFailure(server, tx, failure)
     })
     return Effect.onExitPrimitive(reply, () => {
@@ -188,10 +190,13 @@ const runCall = (
   ])
   return Effect.flatMapEager(prefetch, () => {
     const scheduler = caller?.scheduler ?? tx.scheduler!
-    const run = exclusiveSection(tx, scheduler, context as Context.Context<Transaction>, section)
+    const run = exclusiveSection(tx, scheduler, context as Context.Context<Transaction>, handleAndLog)
     if (definition.history === 0) return run
     // The history records an error reply after its rollback, because the caller may catch the error and commit.
-    return Effect.tapError(run, () => undone === undefined ? Effect.void : recordHistory(undone))
+    return Effect.tapError(
+      run,
+      () => batchWithErrorReply === undefined ? Effect.void : recordHistory(batchWithErrorReply)
+    )
   })
 }
 
@@ -274,7 +279,10 @@ const handleCall = Effect.fnUntraced(function*(
   return reply.value
 })
 
-/** Moves the details to the log. Unless they only name versions, they can quote the state, which may be another customer's. */
+/**
+ * Logs why the callee's state is unreadable, and returns an error without those details, because they can quote a state
+ * that belongs to another customer. A `NewerVersion` error only names versions, so it is returned as it is.
+ */
 const withoutData = (server: ServerInstance, tx: Attempt, { error }: UnreadableState): StateError => {
   if (error.reason === "NewerVersion") return error
   const log = logError(`${formatServer(server)}: callTx cannot read the stored state`, error)
@@ -302,8 +310,8 @@ const toCallerFailure = (
         return error
       })
     case "Crash":
-      // With `blockage`, the cause, such as a full queue, would only delay a queued message, so the caller gets an
-      // error and not a defect.
+      // A `blockage` is a temporary obstacle, such as a full queue. It would only delay a queued message, so the caller
+      // gets an error and not a defect.
       if (failure.blockage !== undefined) return Effect.fail(failure.blockage.error)
       // A real crash drops the callee's cached state. A look-ahead is only a trial run that finds keys to prefetch.
       if (!tx.isLookAhead) AttemptStates.of(tx).evict(server.keys)

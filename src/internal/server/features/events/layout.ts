@@ -1,8 +1,13 @@
 /**
- * The keys of a definition's event logs. They are outside the servers' prefixes, because events outlive `terminate`.
+ * The keys of a definition's event logs. Each server has a log of the events that it has emitted. One index lists the
+ * events of all these logs, for projections. The keys are outside the servers' own prefixes, because `terminate` clears
+ * those, and events must outlive it.
  *
- * A position is a versionstamp, so the positions of all logs of a tenant are in commit order. A kill stores a floor:
- * the position up to which the server's events count as erased, until they are deleted in the background.
+ * An event's _position_ is a versionstamp: ten bytes that the store assigns at the commit, and two (the user version)
+ * that number the events of one transaction. The positions of all logs of a tenant are therefore in commit order.
+ *
+ * `kill` deletes a server together with its events, which can be too many for one transaction. It therefore stores a
+ * _floor_: the position up to which the server's events count as deleted, until they are removed in the background.
  */
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
@@ -53,7 +58,10 @@ export const eventsPrefix = (tenantPrefix: Uint8Array): Uint8Array => EventSpace
 const bytesOfLength = (length: number) =>
   Value.custom<Uint8Array>((bytes) => bytes, (bytes) => bytes.length === length ? bytes : undefined)
 
-/** The length of a position and a nonce (`entry.ts`). */
+/**
+ * The length of a position and a nonce. The nonce identifies an event even if a restored store assigns its position
+ * again.
+ */
 export const ID_BYTES = POSITION_BYTES + 8
 
 export const Events = Table.make(LogSpace, "event", {
@@ -75,6 +83,7 @@ export const LogHeads = Table.make(LogSpace, "head", {
   isHot: true
 })
 
+/** To trim a log is to delete its oldest events. */
 export const LastTrimmed = Table.make(LogSpace, "trimmed", {
   key: [],
   value: bytesOfLength(ID_BYTES),
@@ -150,6 +159,7 @@ export class EventLogKeys extends Table.Instance<typeof LogSpace> {
     return Events.prefixOf(this)
   }
 
+  /** The key that changes with the log, so that its readers need to watch only one key. */
   get head(): Uint8Array {
     return LogHeads.prefixOf(this)
   }
