@@ -18,6 +18,7 @@ const hasEnded = (token: DurableDeferred.Token) => {
 /**
  * Run this after `workflows give-up`, `terminate` or `remove`, which can skip the finalizer that closes the payment.
  * Until then, you keep the customer's money without an alert, and the order cannot be paid again.
+ * A `workflows retry` does the same if it discards the payment's steps, and the execution then opens no other payment.
  *
  * Pass `keep: true` if the customer gets the goods. With `keep: false`, the payment is cancelled or refunded.
  * It returns whether the order had an open payment, and is safe to repeat.
