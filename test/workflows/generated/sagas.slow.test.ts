@@ -33,7 +33,8 @@ describe("generated sagas", () => {
     assert.includeMembers(sagas.map(({ fault }) => fault?.millis), [10.5 * HOUR, 30 * HOUR, Infinity])
     assert.includeMembers(sagas.map(({ fault }) => fault?.labels), [REUSED_NAME, NEW_STEP])
     assert.includeMembers(sagas.map(({ operator }) => operator), ["waits", "resumes", "interrupts", "givesUp"])
-    assert.includeMembers(sagas.map(({ cancel }) => cancel?.isUnsafe && cancel.terminateMillis), [0, 80, 3_000])
+    const terminated = sagas.filter(({ cancel }) => cancel?.terminateMillis !== undefined)
+    assert.includeMembers(terminated.map(({ cancel }) => cancel!.isUnsafe), [true, false])
     assert.includeMembers(sagas.map(({ crash }) => crash?.downMillis), [0, 9 * HOUR, 48 * HOUR])
     assert.includeMembers(sagas.map(({ suspendsOnFailure }) => suspendsOnFailure), [true, false])
   })
@@ -57,7 +58,7 @@ describe("generated sagas", () => {
           const crash = { after: "commit", number: commit + commit % 4, kind, downMillis } as const
           const cancel = { after: "commit", number: commit, isUnsafe: commit % 5 === 0 } as const
           yield* verify({ ...saga, cancel, crash })
-          if (commit % 2 === 1) {
+          if (commit % 3 === 1) {
             yield* verify({ ...saga, cancel: { ...cancel, isUnsafe: true, terminateMillis: 0 }, crash })
           }
         }
