@@ -1,17 +1,19 @@
 /**
- * Maps tenants to directories of FoundationDB's directory layer. It uses the npm package's implementation of that
- * layer, so other bindings can open the same directories.
+ * Creates, finds and removes tenants on FoundationDB. Each tenant is a _directory_ of FoundationDB's "directory layer",
+ * which maps a path to a short key prefix. This file uses the npm package's implementation of it, so that other
+ * bindings can open the same directories.
  *
- * A _directory_ gives a tenant's path a short key prefix. Its _format marker_ is the key that holds the version of the
- * stored format. A later library _fences_ a directory by changing that version before it migrates the data.
+ * That implementation knows nothing of this library's stored format. So each tenant also gets a _marker_, a row with
+ * its format version. Before a later library migrates a directory, it _fences_ it by changing that version. The
+ * operations here check the markers, or an old process could create or remove a tenant in the middle of a migration.
  *
  * 1. Opening is idempotent, so a commit with an unknown result is retried. A retried removal finds no directory if the
  *    earlier attempt was applied. `remove` therefore returns true if any attempt found the directory.
- * 2. Directories are created without a layer name and are opened whatever their layer name is. A directory partition
- *    cannot contain keys of its own and is refused.
- * 3. A new directory gets a random prefix. The layer's own allocator chooses among a few small numbers, so after a
- *    restore it would give the prefix of a lost directory to another path. A lost directory cannot be told from a removed
- *    one, and is not created again for a running tenant layer.
+ * 2. Directories are created without FoundationDB's optional `layer` tag, and are opened whatever their tag is. A
+ *    directory partition, which can only contain other directories, is refused.
+ * 3. A new directory gets a random prefix. FoundationDB's own allocator chooses among a few small numbers, so after a
+ *    restore it would give the prefix of a lost directory to another path. A lost directory cannot be told from a
+ *    removed one, so it is not created again for a `Tenant.layer` that is still running.
  * 4. A tenant's directory and format marker are created in one transaction, which checks the markers of the store and of
  *    all enclosing directories with read conflicts. A migration that has fenced one of them therefore finds every tenant.
  */
@@ -103,7 +105,7 @@ const listChildren = ({ fdb, transaction }: DirectoryAttempt, path: Path): Promi
   fdb.directory.listAll(transaction, path).then((names) => names.map((name) => Buffer.from(name).toString()))
 
 /**
- * Creates the missing directories along a path, with random prefixes. A directory that the layer refuses to create,
+ * Creates the missing directories along a path, with random prefixes. A directory that FoundationDB refuses to create,
  * because it exists or lies in a directory partition, is left to `createOrOpen`.
  */
 const createDirectories = Effect.fnUntraced(function*({ fdb, run, transaction }: DirectoryAttempt, path: Path) {
@@ -141,7 +143,10 @@ const checkOrWriteMarker = Effect.fnUntraced(function*(attempt: DirectoryAttempt
   return marker
 })
 
-/** Returns `undefined` if the directory is missing although a running tenant layer has `expected` it. */
+/**
+ * `expected` is the prefix that a running `Tenant.layer` has. If it is given, a missing directory is not created (3),
+ * and the result is `undefined`.
+ */
 const openTenant = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: Path, expected?: Uint8Array) {
   if (!(yield* exists(attempt, path))) {
     if (expected !== undefined) return undefined
@@ -165,13 +170,15 @@ const findTenant = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: 
 })
 
 /** Prepares the session for the transactions of a tenant, and returns its prefix. */
-const adoptTenant = Effect.fnUntraced(function*(
+const prepareSessionFor = Effect.fnUntraced(function*(
   session: FoundationDbSession,
   path: Path,
   { marker, prefix }: { readonly marker: Uint8Array; readonly prefix: Uint8Array }
 ) {
   // At a cached read version from before its creation, the tenant would seem to have been removed.
   session.readVersionCache.advance(yield* retryIdempotent(session.readOnce((snapshot) => snapshot.getReadVersion())))
+  // A directory that other software has created has a prefix of another form, which the session cannot derive from a
+  // key.
   const isOwnPrefix = markerOf(Bytes.keyAfter(prefix))?.length === prefix.length
   if (!isOwnPrefix) session.foreignPrefixes.add(Bytes.toLatin1(prefix))
   session.restoreDetector.track(path, prefix, marker)
@@ -192,11 +199,12 @@ const requireNoFenceInTree = (attempt: DirectoryAttempt, path: Path): Promise<un
 export const make = (session: FoundationDbSession): Directory => ({
   open: Effect.fnUntraced(function*(path, expected) {
     const tenant = yield* runTransaction(session, path, (attempt) => openTenant(attempt, path, expected))
-    return tenant === undefined ? randomPrefix() : yield* adoptTenant(session, path, tenant)
+    // Any prefix other than `expected` tells the caller that its tenant is gone.
+    return tenant === undefined ? randomPrefix() : yield* prepareSessionFor(session, path, tenant)
   }),
   find: Effect.fnUntraced(function*(path) {
     const tenant = yield* runTransaction(session, path, findTenant)
-    return tenant && (yield* adoptTenant(session, path, tenant))
+    return tenant && (yield* prepareSessionFor(session, path, tenant))
   }),
   exists: (path) => runTransaction(session, path, exists),
   list: (path) =>

@@ -1,12 +1,14 @@
 /**
- * Stores and checks the format version of a directory (`backend/shared/format.ts`). It is for stores without a
- * store-wide header, such as a FoundationDB cluster, which other applications share. Each directory records the version
- * under the key that equals its prefix. No tuple encodes to that key, and the key is removed with the directory.
+ * Keeps a process from writing to a tenant that was removed, or migrated to another format, while its transaction ran.
+ * Such a commit would leave orphaned rows, or rows in the old format. This is for stores that have no store-wide format
+ * version, such as a FoundationDB cluster that other applications share.
  *
- * A _directory_ is the key prefix of a tenant, and its _marker_ is that record. A later library _fences_ a directory
- * before it migrates it, by writing another version into the marker. Commits conflict with a change of the marker.
- * Otherwise a process could begin a transaction, the tenant be removed or migrated, and the commit then leave orphaned
- * rows, or rows in the old format.
+ * Each _directory_ (the key prefix of a tenant) therefore has a _marker_, a row with its format version, and every
+ * commit conflicts with a change of that row. The marker's key is the prefix itself. No tuple encodes to that key, and
+ * it is removed with the directory.
+ *
+ * Before a later library migrates a directory, it writes another version into the marker. That version is a _fence_,
+ * which shuts this library out.
  */
 import * as Effect from "effect/Effect"
 import type { DriverTransaction, KeyValue } from "../../../Backend.ts"
@@ -61,8 +63,8 @@ export const checkFence = (subject: string, marker: Uint8Array | undefined): Bac
 export const REMOVED_TENANT = "The tenant, or one nested in it,"
 
 /**
- * Makes a commit of the directory layer fail if the store, or a directory that the commit clears, is fenced. The commit
- * also conflicts with a later fence.
+ * Wraps the transactions that create and remove directories. A commit fails if the store, or a directory that the
+ * commit clears, is fenced. It also conflicts with a later fence.
  */
 export const requireNoFence = (driver: DriverTransaction): DriverTransaction => ({
   readVersion: Effect.suspend(() => driver.readVersion),
@@ -84,11 +86,14 @@ export const requireNoFence = (driver: DriverTransaction): DriverTransaction => 
   close: () => driver.close()
 })
 
-/** Makes the commits of a driver fail as `checkMarker` says, and conflict with a change of the marker. */
+/**
+ * Wraps the transactions of tenants. A commit fails unless its directory exists in this format, and conflicts with a
+ * change of the marker. The first key that the transaction uses shows which directory that is.
+ */
 export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
-  let marker: Uint8Array | undefined
+  let markerKey: Uint8Array | undefined
   const commit: DriverTransaction["commit"] = (request, onPreCommit) => {
-    const key = marker ?? markerOf(firstKeyOf(request))
+    const key = markerKey ?? markerOf(firstKeyOf(request))
     if (key === undefined) return driver.commit(request, onPreCommit)
     const { isAwaited, mayHaveSubscribers, mutations, watches, writeConflicts } = request
     const readConflicts = [...request.readConflicts, Bytes.singleKeyRange(key)]
@@ -98,11 +103,11 @@ export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
   return {
     readVersion: Effect.suspend(() => driver.readVersion),
     get: (key) => {
-      marker ??= markerOf(key)
+      markerKey ??= markerOf(key)
       return driver.get(key)
     },
     getRange: (begin, end, options) => {
-      marker ??= markerOf(begin)
+      markerKey ??= markerOf(begin)
       return driver.getRange(begin, end, options)
     },
     commit,

@@ -2,13 +2,10 @@
  * Chooses the jobs of one claim, so that the concurrency keys of a type share a worker's free slots fairly. If one
  * customer adds a million jobs and another then adds one, that job does not wait for the million.
  *
- * Each key has its own queue, which is divided into _lanes_, such as new and retried jobs. A _level_ is one priority of
- * one lane. Stored _markers_ name the keys that may have due jobs in a level, and claims walk them as a _ring_
- * (`keyRing.ts`). To _visit_ a key is to read its first jobs, its running count and its limits.
- *
- * A _claim_ is the transaction in which a worker takes due jobs, and a _slot_ is the worker's room for one job. A
- * _stop_ is a queue that the walk of a ring has reached. The jobs without a key have one queue, `unkeyed`, which is a
- * stop without a marker.
+ * There can be too many keys to read them all. For each _level_ (one priority within a _lane_, such as new or retried
+ * jobs), the store therefore has a _marker_ for each key that may have due jobs there. Claims walk these markers in a
+ * circle (`KeyRing`), and each continues where the last has stopped. A claim reads the queues of only a few keys
+ * (`QueueVisit`), and then fills the slots one by one from those.
  *
  * Owner: the claim, which discards the selection when its transaction ends.
  *
@@ -53,10 +50,13 @@ export interface Choice {
   readonly isRoundRobin: boolean
 }
 
-/** The jobs that a lane could start next. `priority` and `scheduledAt` are those of the most urgent. */
+/**
+ * The queues from which a lane could start its next job. `priority` and `scheduledAt` are those of the most urgent job.
+ */
 interface Proposal extends Level {
   readonly scheduledAt: number
   readonly ring: KeyRing | undefined
+  /** A stop is a queue at its place in the ring. */
   readonly stops: ReadonlyArray<Stop>
 }
 
@@ -87,10 +87,11 @@ export interface SelectionRules {
   readonly isAvailable: (entry: QueueEntry) => boolean
 }
 
-/** The markers of one lane. Those from `begin` on belong to levels that have no ring yet. */
+/** The rings of one lane, from the highest priority down. */
 interface LaneRings {
   readonly lane: Lane
   readonly rings: Array<KeyRing>
+  /** The key from which the markers of lower priorities are still unread, or `undefined` if there are none. */
   begin: Uint8Array | undefined
 }
 
@@ -99,10 +100,11 @@ export class Selection {
   readonly visits = new Map<string, QueueVisit>()
   readonly #jobScope: JobScope
   readonly #rules: SelectionRules
+  /** The one queue of all jobs without a concurrency key. It has no markers. */
   readonly #unkeyed: QueueVisit
   readonly #lanes: ReadonlyArray<LaneRings>
   /** The visits whose jobs and limits have not been read yet. */
-  #unopened: Array<QueueVisit> = []
+  #unreadVisits: Array<QueueVisit> = []
   #hasUnkeyedCount = false
   #roundRobinSlots: number
   #lastVisit: QueueVisit | undefined
@@ -130,7 +132,8 @@ export class Selection {
       const lanes = this.#lanes.filter(({ lane }) => this.#rules.isLaneOpen(lane))
       const unread = lanes.filter((lane) => this.#needsMarkers(lane))
       if (unread.length > 0) {
-        this.isCutShort = this.visits.size >= MAX_VISITS && unread.some((lane) => this.#findShortRings(lane).length > 0)
+        this.isCutShort = this.visits.size >= MAX_VISITS &&
+          unread.some((lane) => this.#findRingsToExtend(lane).length > 0)
         if (this.isCutShort) return undefined
         yield* this.#readMarkers(unread, wanted)
         continue
@@ -158,7 +161,7 @@ export class Selection {
   // --- choosing ---
 
   /** Returns whether a queue can start a job for a level. Its first job may have a higher priority than the marker. */
-  #competes({ marker, visit }: Stop, { lane, priority }: Level): boolean {
+  #canStartJob({ marker, visit }: Stop, { lane, priority }: Level): boolean {
     const head = visit.cursor.head(lane)
     if (head === undefined || visit.room(lane) === 0) return false
     return marker === undefined ? head.priority === priority : head.priority >= priority
@@ -167,7 +170,7 @@ export class Selection {
   #propose({ lane, rings }: LaneRings): Proposal | undefined {
     const proposals: Array<Proposal> = []
     for (const ring of rings) {
-      const stops = ring.stops.filter((stop) => this.#competes(stop, ring))
+      const stops = ring.stops.filter((stop) => this.#canStartJob(stop, ring))
       if (stops.length > 0) proposals.push(toProposal(lane, ring, stops))
     }
     // In a level that has a ring, the jobs without a key wait for their place in it.
@@ -216,51 +219,53 @@ export class Selection {
     const { history, isLaneOpen, random } = this.#rules
     if (visit.room(lane) > 1) return visit.cursor.head(lane)!
     const heads = LANES.flatMap((lane) => isLaneOpen(lane) && visit.room(lane) > 0 && visit.cursor.head(lane) || [])
-    const own = heads.filter(({ priority }) => priority >= visit.cursor.head(lane)!.priority).sort(compareClaimOrder)
-    if (own.length === 1) return own[0]!
+    const candidates = heads.filter(({ priority }) => priority >= visit.cursor.head(lane)!.priority).sort(
+      compareClaimOrder
+    )
+    if (candidates.length === 1) return candidates[0]!
     const lastLane = history.lastLaneOf(visit.concurrencyKey!) ??
-      own[Math.floor(random.nextDoubleUnsafe() * own.length)]!.lane
-    return new LaneShares(lastLane).choose(own)!
+      candidates[Math.floor(random.nextDoubleUnsafe() * candidates.length)]!.lane
+    return new LaneShares(lastLane).choose(candidates)!
   }
 
   // --- reading ---
 
   /** Returns the rings that have more markers, and no queue that could start a job. */
-  #findShortRings({ rings }: LaneRings): ReadonlyArray<KeyRing> {
-    return rings.filter((ring) => !ring.isComplete && !ring.stops.some((stop) => this.#competes(stop, ring)))
+  #findRingsToExtend({ rings }: LaneRings): ReadonlyArray<KeyRing> {
+    return rings.filter((ring) => !ring.isComplete && !ring.stops.some((stop) => this.#canStartJob(stop, ring)))
   }
 
   /** Returns whether the next lower priority could compete for the lane's next slot. */
-  #needsLevel({ begin, lane, rings }: LaneRings): boolean {
+  #needsLowerPriority({ begin, lane, rings }: LaneRings): boolean {
     const last = rings.at(-1)
     if (begin === undefined) return false
     if (last === undefined) return true
     if ((this.#unkeyed.cursor.head(lane)?.priority ?? -Infinity) >= last.priority) return false
-    return last.isComplete && !last.stops.some((stop) => this.#competes(stop, last))
+    return last.isComplete && !last.stops.some((stop) => this.#canStartJob(stop, last))
   }
 
   #needsMarkers(lane: LaneRings): boolean {
-    return this.#needsLevel(lane) || this.#findShortRings(lane).length > 0
+    return this.#needsLowerPriority(lane) || this.#findRingsToExtend(lane).length > 0
   }
 
   /** Reads further markers of some lanes, and then the queues that they name. */
   *#readMarkers(lanes: ReadonlyArray<LaneRings>, wanted: number): Effect.fn.Return<void> {
     yield* allReads(lanes.map((lane) => Effect.gen(() => this.#addRings(lane))))
-    const rings = lanes.flatMap((lane) => this.#findShortRings(lane))
+    const rings = lanes.flatMap((lane) => this.#findRingsToExtend(lane))
     // No earlier claim has left a position in these rings, so they start at a random stop.
     const unplaced = rings.filter((ring) => ring.stops.length === 0 && !this.#rules.history.getPosition(ring))
     const visitOf = (key: Tuple.Element | undefined) => this.#visitOf(key)
-    yield* allReads(rings.map((ring) => ring.extend(this.#countVisits(ring, wanted), visitOf)))
+    yield* allReads(rings.map((ring) => ring.extend(this.#estimateKeysToVisit(ring, wanted), visitOf)))
     for (const ring of unplaced) ring.rotate(this.#rules.random.nextDoubleUnsafe())
-    const visits = this.#unopened
-    this.#unopened = []
-    const share = Math.ceil(wanted / visits.length)
+    const visits = this.#unreadVisits
+    this.#unreadVisits = []
+    const jobsPerQueue = Math.ceil(wanted / visits.length)
     const needsCount = !this.#hasUnkeyedCount && visits.length > 0 &&
       LANES.some((lane) => this.#unkeyed.cursor.head(lane))
     this.#hasUnkeyedCount ||= needsCount
     yield* allReads([
       needsCount ? this.#unkeyed.readUnkeyedCount() : Effect.void,
-      ...visits.flatMap((visit) => [visit.readKey(this.#rules.hasKeyLimits), this.#rules.open(visit, share)])
+      ...visits.flatMap((visit) => [visit.readKey(this.#rules.hasKeyLimits), this.#rules.open(visit, jobsPerQueue)])
     ])
   }
 
@@ -270,7 +275,7 @@ export class Selection {
     const { history, random } = this.#rules
     const markers = ReadyMarkers.of(keys)
     const { end } = markers.bounds({ within: [LANES.indexOf(laneRings.lane)] })
-    while (this.#needsLevel(laneRings)) {
+    while (this.#needsLowerPriority(laneRings)) {
       const [row] = yield* markers.range(tx, { begin: laneRings.begin, end, limit: 1, snapshot: true })
       if (row?.key === undefined) {
         laneRings.begin = row && Bytes.keyAfter(row.rawKey)
@@ -286,7 +291,7 @@ export class Selection {
   }
 
   /** Returns the number of keys that probably have `wanted` more jobs, judging by those that the ring has visited. */
-  #countVisits({ stops, taken }: KeyRing, wanted: number): number {
+  #estimateKeysToVisit({ stops, taken }: KeyRing, wanted: number): number {
     if (stops.length === 0) return VISITS
     const estimate = taken === 0 ? stops.length : Math.ceil(wanted * stops.length / taken)
     return Math.max(VISITS / 2, Math.min(estimate, MAX_VISITS - this.visits.size))
@@ -299,7 +304,7 @@ export class Selection {
     if (visit === undefined) {
       visit = new QueueVisit(this.#jobScope, concurrencyKey, this.#rules.fixedDueAt)
       this.visits.set(mapKey, visit)
-      this.#unopened.push(visit)
+      this.#unreadVisits.push(visit)
     }
     return visit
   }

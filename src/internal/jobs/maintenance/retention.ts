@@ -1,6 +1,10 @@
 /**
- * Removes the finished jobs of types that have no worker, such as a type that was renamed or deleted from the code. A
- * type's own cleaner needs its definition, so this sweeper uses the retention that the type has stored instead.
+ * Removes the finished jobs of types that have no worker, such as a type that was renamed or deleted from the code.
+ * Normally a type's workers remove its jobs after the _retention_, the time for which its definition keeps them.
+ * Without a worker, they would stay forever.
+ *
+ * Workers therefore also write their retention to the store. A _sweeper_ is a background loop that passes over all
+ * types, and applies that stored retention to those without a worker.
  *
  * Owner: the tenant layer, from its first worker, `accept`, host or started server. A layer that only adds jobs or runs
  * tools deletes nothing. A workflow engine owns a second sweeper, because the job of an execution expires with its rows.
@@ -38,6 +42,7 @@ import { jobRemovals } from "./nextRemovals.ts"
 const MIN_DELAY_MILLIS = 60_000
 const MAX_DELAY_MILLIS = 3_600_000
 
+/** What differs between the sweeper of ordinary jobs and that of workflows. */
 export interface RetentionSweeper {
   readonly name: string
   /** Shortens the times between passes to at most this. */
@@ -56,7 +61,7 @@ const localWorkers = memoizeAcrossCopies(
   (_tenant: TenantRuntime) => new Set<{ readonly model: JobTypeModel }>()
 )
 
-/** Returns the map keys of the types for which any process has registered a worker. */
+/** Returns the map keys of the types for which a process has registered a worker, unless it has long been silent. */
 const readWorkerTypes = Effect.fnUntraced(function*(tx: Attempt) {
   const types = new Set<string>()
   let from: Uint8Array | undefined
@@ -70,7 +75,7 @@ const readWorkerTypes = Effect.fnUntraced(function*(tx: Attempt) {
 })
 
 /** Returns the model with which a type's finished jobs are removed, and when the next one expires. */
-const inspect = Effect.fnUntraced(function*(tx: Attempt, sweeper: RetentionSweeper, type: Tuple.Element) {
+const readNextRemoval = Effect.fnUntraced(function*(tx: Attempt, sweeper: RetentionSweeper, type: Tuple.Element) {
   const model = { ...genericModel(type), ...sweeper.optionsOf(type, yield* readRetention(tx, type)) }
   // The removal excludes the millisecond in which the retention ends.
   return { model, dueAt: 1 + (yield* nextRemovalTime(tx, getJobKeys(tx.prefix, type), model, "finished")) }
@@ -88,7 +93,7 @@ const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, sweeper: Rete
       yield* runTransaction(tenant, (tx) => extendRetention(tx, type, millis))
       continue
     }
-    const { dueAt, model } = yield* runTransaction(tenant, (tx) => inspect(tx, sweeper, type))
+    const { dueAt, model } = yield* runTransaction(tenant, (tx) => readNextRemoval(tx, sweeper, type))
     if (dueAt === Infinity) continue
     workerTypes ??= yield* runTransaction(tenant, readWorkerTypes)
     const hasWorker = workerTypes.has(elementToMapKey(type))
@@ -101,11 +106,11 @@ const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, sweeper: Rete
 })
 
 /** A process that calls `Tenant.runUntilIdle` usually ends before the sweeper's first pass, so each call makes one. */
-const passOncePerRun = (tenant: TenantRuntime, sweeper: RetentionSweeper): DueCheck => {
-  const passed = new WeakSet<Scope.Scope>()
-  return Effect.fnUntraced(function*(run) {
-    if (!passed.has(run)) yield* runPass(tenant, sweeper)
-    passed.add(run)
+const passOncePerRunUntilIdle = (tenant: TenantRuntime, sweeper: RetentionSweeper): DueCheck => {
+  const scopesWithPass = new WeakSet<Scope.Scope>()
+  return Effect.fnUntraced(function*(callScope) {
+    if (!scopesWithPass.has(callScope)) yield* runPass(tenant, sweeper)
+    scopesWithPass.add(callScope)
     return Infinity
   })
 }
@@ -127,7 +132,7 @@ export const startRetentionSweeper = (
     pass: () =>
       Effect.zipWith(runPass(tenant, sweeper), Clock.currentTimeMillis, (at, now) => Math.max(at, now + minDelayMillis))
   })
-  return Effect.andThen(addIdleCheck(tenant, Effect.succeed([]), passOncePerRun(tenant, sweeper)), start)
+  return Effect.andThen(addIdleCheck(tenant, Effect.succeed([]), passOncePerRunUntilIdle(tenant, sweeper)), start)
 }
 
 const startForJobs = (tenant: TenantRuntime) =>
@@ -137,10 +142,13 @@ const startForJobs = (tenant: TenantRuntime) =>
     optionsOf: (_, retentionMillis = Infinity) => ({ retentionMillis })
   })
 
-/** Starts the tenant layer's sweeper for all types but those of workflows, unless it is already running. */
+/**
+ * Starts the tenant layer's sweeper for all types but those of workflows, unless it is already running. The starter's
+ * first argument is the key by which it recognizes that.
+ */
 export const ensureJobRetention = ({ services }: TenantRuntime): void =>
   Context.get(services, CurrentTenantStarter)?.(startForJobs, startForJobs)
 
-/** Like `ensureJobRetention`, for a worker, whose retention the passes keep stored until the scope closes. */
+/** Like `ensureJobRetention`, for a worker. Until the scope closes, each pass stores the worker's retention (2). */
 export const keepRetentionStored = (tenant: TenantRuntime, model: JobTypeModel) =>
   Effect.map(addScoped(localWorkers(tenant), { model }), () => ensureJobRetention(tenant))

@@ -1,7 +1,10 @@
 /**
- * Warns of jobs that no process runs, because the worker's layer was forgotten or has another tenant. The executions of
- * workflows, durable actions and the elements of persisted queues are jobs too.
- * `store/processes/missingRole.ts` runs the checks.
+ * Warns of jobs that no process runs, because the worker's layer was forgotten or has another tenant. Such jobs would
+ * otherwise stay pending without any error. The executions of workflows, durable actions and the elements of persisted
+ * queues are jobs too.
+ *
+ * Adding or awaiting a job starts a periodic check of its type (`store/processes/missingRole.ts`). This file says what
+ * the check looks for.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -30,7 +33,11 @@ const REMEDIES = {
   queue: "Call its take or build its DurableQueue.worker layer"
 } as const
 
-const look = Effect.fnUntraced(
+/**
+ * Returns `missing` if the type's jobs lack a worker, `settled` if the checks can end, and `unfinished` if they must go
+ * on. A number also continues them, and is the time in milliseconds until a job without a worker is due.
+ */
+const checkJobType = Effect.fnUntraced(
   function*(tx: Attempt, type: Tuple.Element, hasWorker: Effect.Effect<boolean>): Effect.fn.Return<Finding> {
     const jobScope = genericJobScope(tx, type)
     const isRunning = (yield* countRunning(jobScope)) > 0
@@ -52,16 +59,16 @@ const look = Effect.fnUntraced(
   }
 )
 
-/** Arms the check of a job type, after an add, a start or a wait. */
+/** Starts the periodic check of a job type, after one of its jobs was added or awaited. */
 export const expectWorker = (keyspace: Keyspace, type: Tuple.Element): void =>
   expectRole(keyspace, `jobs ${elementToMapKey(type)}`, () => ({
     role: ["worker", type],
     subject: formatJobs(type),
     remedy: REMEDIES[labelsOfType(type).kind],
-    look: (tx, hasWorker) => look(tx, type, hasWorker)
+    look: (tx, hasWorker) => checkJobType(tx, type, hasWorker)
   }))
 
-/** Arms the checks of the types whose jobs a dependent job waits for. Another process may have added those. */
+/** Starts the checks for a job's parents, which are the jobs that it waits for. Another process may have added them. */
 export const expectParentWorkers = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, id: Tuple.Element) {
   let waiting = [{ type, id }]
   for (let depth = 0; depth < MAX_DEPTH && waiting[0] !== undefined; depth++) {

@@ -1,7 +1,9 @@
 /**
- * The handle of a server that runs in this process, and the hosted client, which is its counterpart for a host's servers.
- * Both have the methods of a client (`api/client.ts`). Because the handlers are in this process, they can also send
- * messages that bypass the queue: `priorityCall`, `priorityCast` and `info`.
+ * Builds the objects through which an application uses a server whose handlers are in this process: the _handle_ that
+ * starting a server returns, and the _hosted client_ of one of a host's servers.
+ *
+ * Both have the methods of an ordinary client (`api/client.ts`). They add those that bypass the queue, and so need the
+ * handlers: `priorityCall`, `priorityCast` and `info`. A handle can also stop its server.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -26,12 +28,14 @@ import { kill, remove } from "./kill.ts"
 
 /** Creates the handle of a server. */
 export const makeHandle = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => {
+  // Tells the client's methods that the server runs here, so that a call can be handled without the queue.
   const dispatcher: HandleDispatcher = {
     role: "handle",
     definition: server.definition,
     owns: () => true,
+    // A call must be queued if this handle does not consume the queue, or has a batch size (`consumeK`) above 1.
     mayRunInline: () => server.options.consume && server.options.consumeK === 1,
-    // A handle owns its server, so its calls never take the route of a guest.
+    // The route `guest`, for a server that runs in another process, cannot occur here.
     send: (_, route: OwnerRoute, call) => sendOnRoute(server, route, call),
     onStop: onServerEnd(server)
   }
@@ -49,8 +53,8 @@ export const makeHandle = (server: ServerInstance): Erased.WithRawCalls<Erased.H
 }
 
 /**
- * Implements a definition's `hosted`. A message that bypasses the queue pins its server, so that the host keeps the server
- * in memory until the message is handled. After the host's scope closes, such messages and all calls fail with
+ * Implements a definition's `hosted`. For a message that bypasses the queue, `withPinned` keeps the server in the
+ * host's memory until the message is handled. After the host's scope closes, such messages and all calls fail with
  * `ServerStopped`.
  */
 export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: unknown) {
@@ -91,7 +95,10 @@ export const toPublicHandle = <A extends Erased.WithRawCalls<Erased.HostedClient
     withoutOptions(definition, options, handle.info(tag, payload))
 })
 
-/** Makes every operation and stream of a handle run `check` first. */
+/**
+ * Makes every operation and stream of a handle run `check` first. A definition's `layer` uses this to refuse a caller
+ * that has another tenant.
+ */
 export const checkedBy = (check: Effect.Effect<void>, handle: Erased.Handle): Erased.Handle => {
   const checked = (member: unknown): unknown => {
     if (Effect.isEffect(member)) return Effect.andThen(check, member as Effect.Effect<unknown>)

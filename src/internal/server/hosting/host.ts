@@ -1,23 +1,21 @@
 /**
- * A host schedules and runs the ready servers of one definition in this process.
+ * Runs the hosted servers of one definition in this process. There can be millions, so a server without work gets no
+ * fiber and no watch. Instead, a sender writes the server's _ready marker_, and `ReadyWatcher` offers the server to its
+ * _preferred_ host, which the hash of its tuid selects.
  *
- * A server is ready while it has work, which its senders record in a stored key, the ready marker. `ReadyWatcher`
- * offers such servers to the host. The host gives each an activation, its record in memory, and runs one turn of it at
- * a time. A turn is one batch of queued messages, then their actions, and then the locked section (the handler that
- * runs outside a transaction) if a message has locked the server. A server without work needs no fiber and no watch.
+ * The host then keeps a record of the server in memory (`Activation`), and runs one _turn_ of it at a time. A turn
+ * handles one batch of queued messages, then their actions, and then the locked handler if a message has locked the
+ * server.
  *
  * The host must not lose a wake-up. A turn reads an empty queue, a sender commits a message, and the notification
  * arrives before the turn ends. If the activation then became idle, the message would stay unhandled (3).
- *
- * Each server is placed on one live host, its preferred host, by the hash of its tuid. An alarm is the stored time at
- * which a server next has work, such as a timer.
  *
  * Owner: the scope of the host's layer. Each turn runs in its own fiber, as in-flight work of its server. Closing the
  * scope waits for that work for up to `shutdownGrace`.
  *
  * 1. A server has an activation while it has work on this host or its state is cached. An activation has exactly one
  *    status: queued, running, suspended (waiting for another process or for a lock permit) or idle. It is running
- *    during a turn, which includes the actions, the locked section and the restart delay after a crash.
+ *    during a turn, which includes the actions, the locked handler and the restart delay after a crash.
  * 2. A turn needs one of `concurrency` slots to start, and frees it when it ends, fails or waits for application code.
  *    An activation with more work goes to the back of the run queue (`runQueue.ts`). Its work class, which decides its
  *    share of the turns, is `retry` after a crash, otherwise `call` while a caller waits for any of its messages, and
@@ -27,15 +25,16 @@
  *    when the turn ends.
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
- * 5. At most `maxLocked` locked sections run at a time, each with a lock permit. If none is free, a batch ends before a
+ * 5. At most `maxLocked` locked handlers run at a time, each with a lock permit. If none is free, a batch ends before a
  *    message that may lock, and the server waits for a permit (`core/actions/limit.ts`). No turn starts at
  *    `maxActions`, or while the work gate is closed, which means that the tenant is paused or this process's clock is
  *    wrong.
  * 6. A server that is now placed on another host gets no further turn, unless this host is already waiting for its lock
  *    to expire. The new host would have to start that wait again if it cannot trust the lock's timestamp.
- * 7. A turn that needs another version of the application is declined, and the server is delegated to other hosts
- *    (`delegator.ts`). A server that is delegated to this host gets turns wherever it is placed. Only the last host
- *    that declines records an unreadable state. A delegate that declines counts no delivery attempt.
+ * 7. During a deploy, a turn may need another version of the application. The host then _declines_ it, and _delegates_
+ *    the server: it asks other hosts in turn to run it (`delegator.ts`). A server that is delegated to this host gets
+ *    turns wherever it is placed. Only the last host that declines records an unreadable state. A host that declines a
+ *    delegated server counts no delivery attempt.
  * 8. During `runUntilIdle`, this host places every server on itself, because its peers may be dead or frozen.
  */
 import type * as Cause from "effect/Cause"
@@ -112,7 +111,7 @@ export class Host implements LocalHost {
   readonly #clock: Clock.Clock
   readonly #closing = Latch.makeUnsafe(false)
   /** The scopes of the calls of `runUntilIdle` in progress. */
-  readonly #shortRuns = new Set<Scope.Scope>()
+  readonly #runUntilIdleScopes = new Set<Scope.Scope>()
   #isClosed = false
 
   constructor(config: HostConfig) {
@@ -144,7 +143,7 @@ export class Host implements LocalHost {
       tenant,
       indexes: getIndexKeys(tenant.prefix, this.definition.name),
       offer: (...args) => this.#offer(...args),
-      accept: (...args) => this.#accept(...args),
+      accept: (...args) => this.#acceptDelegation(...args),
       alarms: this.#alarms
     })
   }
@@ -160,7 +159,7 @@ export class Host implements LocalHost {
     this.#watcher.notify({ packedTuid, readyMarker: Bytes.toLatin1(marker), source: "local", awaitedUntilMillis })
   }
 
-  /** The due time of the earliest alarm that this host has yet to fire, or `Infinity`. */
+  /** The earliest time at which this host must wake a server, as for a timer (an _alarm_), or `Infinity`. */
   get firstAlarmMillis(): number {
     return this.#alarms.firstAlarmMillis
   }
@@ -177,9 +176,9 @@ export class Host implements LocalHost {
 
   /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
   #offer({ awaitedUntilMillis, packedTuid, readyMarker, source }: ReadyServer, admits: Admits): boolean {
-    const workClass = this.#classUntil(awaitedUntilMillis)
+    const workClass = this.#classByWaitingCaller(awaitedUntilMillis)
     const activation = this.activations.get(packedTuid) ??
-      (admits === "any" ? this.#activate(packedTuid, workClass) : "full")
+      (admits === "any" ? this.#makeActivation(packedTuid, workClass) : "full")
     if (activation === "full") return false
     // Offering a damaged marker again would not help.
     if (activation === "invalid") return true
@@ -188,7 +187,7 @@ export class Host implements LocalHost {
     activation.readyMarker = readyMarker
     activation.awaitedUntilMillis = Math.max(activation.awaitedUntilMillis, awaitedUntilMillis)
     if (isNew) this.#notify(activation)
-    if (workClass === "call") this.#raise(activation)
+    if (workClass === "call") this.#raiseToCallClass(activation)
     return true
   }
 
@@ -196,8 +195,8 @@ export class Host implements LocalHost {
    * Schedules a server that another host has delegated to this one. `route` lists the hosts to ask next. If the run
    * queue is full, the preferred host asks again later.
    */
-  #accept(packed: Uint8Array, route: ReadonlyArray<string>): void {
-    const activation = this.activations.get(packed) ?? this.#activate(packed, "background")
+  #acceptDelegation(packed: Uint8Array, route: ReadonlyArray<string>): void {
+    const activation = this.activations.get(packed) ?? this.#makeActivation(packed, "background")
     if (activation === "full" || activation === "invalid") return
     this.#delegator.accept(activation, route)
     recordRemoteWork(activation, this.#now())
@@ -205,7 +204,7 @@ export class Host implements LocalHost {
   }
 
   /** Returns a new activation, which is not in the table yet. */
-  #activate(packed: Uint8Array, workClass: SharedClass): Activation | "full" | "invalid" {
+  #makeActivation(packed: Uint8Array, workClass: SharedClass): Activation | "full" | "invalid" {
     if (this.#runQueue.sizeOf(workClass) >= MAX_RUN_QUEUE_SIZE) return "full"
     const tuid = Result.getOrUndefined(Tuple.unpackResult(packed))
     return tuid === undefined || !isHostedTuid(tuid)
@@ -213,6 +212,7 @@ export class Host implements LocalHost {
       : new Activation(packed, tuid)
   }
 
+  /** Gives a server with new work another turn. If a turn is running, it only records the notification (3). */
   #notify(activation: Activation): void {
     if (activation.status === "running") {
       activation.wasNotified = true
@@ -221,16 +221,16 @@ export class Host implements LocalHost {
   }
 
   /** Moves a turn that waits as background work to the class of calls. */
-  #raise(activation: Activation): void {
+  #raiseToCallClass(activation: Activation): void {
     if (activation.status === "queued") this.#enqueue(activation)
     else activation.server?.waitingTurn?.raise()
   }
 
   #classOf({ awaitedUntilMillis, resident }: Activation): SharedClass {
-    return resident?.supervisor.isRestarting === true ? "retry" : this.#classUntil(awaitedUntilMillis)
+    return resident?.supervisor.isRestarting === true ? "retry" : this.#classByWaitingCaller(awaitedUntilMillis)
   }
 
-  #classUntil(awaitedUntilMillis: number): SharedClass {
+  #classByWaitingCaller(awaitedUntilMillis: number): SharedClass {
     return awaitedUntilMillis > this.#clock.currentTimeMillisUnsafe() ? "call" : "background"
   }
 
@@ -256,7 +256,7 @@ export class Host implements LocalHost {
    */
   #onMembershipChange(): void {
     const { hostIds, selfId } = this.#membership.liveHosts(this.definition.name)
-    this.#watcher.setHosts(selfId, this.#shortRuns.size > 0 ? [selfId] : hostIds)
+    this.#watcher.setHosts(selfId, this.#runUntilIdleScopes.size > 0 ? [selfId] : hostIds)
     notifyExpiry(this.tenant, this.definition.name)
     this.activations.passivateIdle((activation) => !this.isPreferred(activation.hash))
     for (const activation of this.activations.all) {
@@ -317,7 +317,7 @@ export class Host implements LocalHost {
   #startTurn(activation: Activation, workClass: SharedClass): void {
     activation.status = "running"
     activation.wasNotified = false
-    // The resident holds what the server's turns share: its instance, consumer state and restart supervisor.
+    // `resident` is the loaded server, which its turns share: its instance, consumer state and restart supervisor.
     const resident = this.activations.getResident(activation)
     // A server that other processes keep busy keeps its marker, because clearing it would conflict with their sends.
     resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
@@ -463,13 +463,13 @@ export class Host implements LocalHost {
     this.#startTurns()
   }
 
-  // --- Short runs ---
+  // --- runUntilIdle ---
 
   /** Places every server on this host until `run` closes, because its peers may be dead or frozen. */
   placeAll(run: Scope.Scope): Effect.Effect<void> {
-    if (this.#shortRuns.has(run)) return Effect.void
+    if (this.#runUntilIdleScopes.has(run)) return Effect.void
     const update = (change: "add" | "delete") => {
-      this.#shortRuns[change](run)
+      this.#runUntilIdleScopes[change](run)
       if (!this.#isClosed) this.#onMembershipChange()
     }
     update("add")
@@ -509,7 +509,8 @@ export class Host implements LocalHost {
       yield* this.tenant.gate.listen(() => this.#onGateChange())
       // The gate may have opened since a local send has queued a server.
       this.#startTurns()
-      // Hosts can share a shard. The host of its first segment, whose number is the shard's, deletes its expired rows.
+      // A shard is a group of servers, which several hosts can share. Only one of them deletes its expired rows: the
+      // host that is preferred for the hash that equals the shard's number.
       const expiry = runExpiry(
         this.tenant,
         this.definition,

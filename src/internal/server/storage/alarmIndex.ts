@@ -1,11 +1,12 @@
 /**
- * The two indexes that order a definition's work by the time at which it is due. They let a process find what is due
- * among millions of servers without loading them. A shard is a group of servers, and hosts divide the shards among
- * themselves.
+ * Two indexes that sort a definition's work by the time at which it is due, so that a process finds what is due among
+ * millions of servers without loading them.
  *
- * - The _alarm index_ has a hosted server's _alarm_, which is due when its next timer fires.
- * - The _expiry index_ has the rows to delete (`agenda/expiry.ts`), so that no timer waits behind them. Each idempotency
- *   record has an entry. A server's waiting markers (the keys of callers that await a reply) share one, its _expiry alarm_.
+ * - `Alarms` has each hosted server's _alarm_: the time at which its next timer fires.
+ * - `Expiries` has the times at which rows must be deleted (`agenda/expiry.ts`). It is a separate index, so that no
+ *   timer waits behind deletions.
+ *
+ * Each key begins with a _shard_, a group of servers, so that a host reads only the shards that it runs.
  */
 import * as Array from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -18,8 +19,8 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
-/** An index with fewer alarms than this is read with one request, instead of one for each shard. */
-const SMALL_INDEX_ALARMS = 8
+/** An index with fewer entries than this is read with one request, instead of one for each shard. */
+const SMALL_INDEX_ENTRIES = 8
 
 export const Alarms = Table.make(DefinitionSpace, "alarm", {
   key: [Key.integer("shard"), Key.number("due time"), Key.tuid],
@@ -34,7 +35,11 @@ export const Expiries = Table.make(DefinitionSpace, "expiry", {
     "The expiry index: the done and free idempotency records, and under the empty key the expiry alarm of a server's waiting markers."
 })
 
-/** What an expiry alarm has in place of an idempotency key, which is never empty. */
+/**
+ * Each remembered idempotency key has its own entry in `Expiries`. A server has one more entry, its _expiry alarm_, for
+ * the rows that say that a caller awaits a reply (waiting markers), which a crashed caller leaves behind. That entry
+ * has this value in place of an idempotency key, which is never empty.
+ */
 export const EXPIRY_ALARM = ""
 
 /** What the keys of both indexes begin with. */
@@ -66,9 +71,9 @@ export const shardRange = (indexes: IndexKeys, shard: number, index: Table.AnyTa
     before: shard === SHARD_COUNT - 1 ? undefined : [shard + 1]
   })
 
-interface EndOptions<K extends TimedKey, V> {
+interface ShardReadOptions<K extends TimedKey, V> {
   readonly limit: number
-  /** Whether to read the latest alarms instead of the earliest. */
+  /** Whether to read the latest entries instead of the earliest. */
   readonly reverse?: boolean
   /** Default: `Alarms`. */
   readonly index?: TimeIndex<K, V>
@@ -76,29 +81,29 @@ interface EndOptions<K extends TimedKey, V> {
   readonly shards?: ReadonlyArray<number> | undefined
 }
 
-/** Reads up to `limit` alarms from one end of each shard, without a read conflict. The result is indexed by shard. */
+/** Reads up to `limit` entries from one end of each shard, without a read conflict. The result is indexed by shard. */
 export const readEachShard = <K extends TimedKey = AlarmKey, V = Uint8Array>(
   tx: Attempt,
   indexes: IndexKeys,
-  { index = Alarms as Table.AnyTable, shards, ...options }: EndOptions<K, V>
+  { index = Alarms as Table.AnyTable, shards, ...options }: ShardReadOptions<K, V>
 ): Effect.Effect<ReadonlyArray<ReadonlyArray<Table.Row<K, V>>>> => {
   type Row = Table.Row<K, V>
-  const alarms = index.of(indexes)
-  return Effect.flatMap(alarms.range(tx, { limit: SMALL_INDEX_ALARMS, snapshot: true }), (first) => {
-    if (first.length === 0) return Effect.succeed<ReadonlyArray<ReadonlyArray<Row>>>([])
+  const entries = index.of(indexes)
+  return Effect.flatMap(entries.range(tx, { limit: SMALL_INDEX_ENTRIES, snapshot: true }), (firstRows) => {
+    if (firstRows.length === 0) return Effect.succeed<ReadonlyArray<ReadonlyArray<Row>>>([])
     return allReads(Array.makeBy(SHARD_COUNT, (shard): Effect.Effect<ReadonlyArray<Row>> => {
       if (shards?.includes(shard) === false) return Effect.succeed([])
       const { begin, end } = shardRange(indexes, shard, index)
       const isBefore = (key: Uint8Array) => (row: Row) => Tuple.compareBytes(row.rawKey, key) < 0
-      const mayHaveMore = first.length === SMALL_INDEX_ALARMS && first.every(isBefore(end))
-      if (mayHaveMore) return alarms.range(tx, { ...options, begin, end, snapshot: true })
-      const rows = Array.dropWhile(first.filter(isBefore(end)), isBefore(begin))
+      const mayHaveMore = firstRows.length === SMALL_INDEX_ENTRIES && firstRows.every(isBefore(end))
+      if (mayHaveMore) return entries.range(tx, { ...options, begin, end, snapshot: true })
+      const rows = Array.dropWhile(firstRows.filter(isBefore(end)), isBefore(begin))
       return Effect.succeed((options.reverse ? rows.toReversed() : rows).slice(0, options.limit))
     }))
   })
 }
 
-/** Reads the earliest alarm of each shard, and returns the earliest of them first. */
+/** Reads the earliest entry of each shard, and returns the earliest of them first. */
 export const readNextAlarms = <K extends TimedKey = AlarmKey, V = Uint8Array>(
   tx: Attempt,
   indexes: IndexKeys,

@@ -1,7 +1,11 @@
 /**
  * Runs a transaction effect inside the application's own PostgreSQL transaction, so that both commit or neither does
- * (`docs/decisions/0041-caller-managed-transactions.md`). The effect's writes and read conflicts are _staged_: stored
- * in a row that a trigger validates and commits at the application's COMMIT.
+ * (`docs/decisions/0041-caller-managed-transactions.md`). For example, an order's row and the job that ships it are
+ * then never stored without each other.
+ *
+ * The effect runs once, and cannot commit by itself. Its writes and read conflicts are _staged_: stored in a row that a
+ * trigger validates and applies at the application's COMMIT. A _call_ is one use of `transactWith`, and one SQL
+ * transaction can make several.
  *
  * Owner: the calling fiber. The application owns the PostgreSQL transaction and commits it or rolls it back.
  *
@@ -50,9 +54,9 @@ const incarnationError = (): BackendError =>
   )
 
 /** Waits until the commits that a call can see are durable. */
-const confirmReads = ({ context }: PostgresInternals, partition: Partition, info: UserTransactionInfo) =>
+const confirmReads = ({ context }: PostgresInternals, partition: Partition, sqlTransaction: UserTransactionInfo) =>
   Effect.tryPromise({
-    try: () => context.durability.confirm(info.incarnation!, partition, BigInt(info.version)),
+    try: () => context.durability.confirm(sqlTransaction.incarnation!, partition, BigInt(sqlTransaction.version)),
     catch: (cause) => toAttemptError(cause, "read")
   }).pipe(Effect.timeoutOrElse({
     duration: LAYER_TIMEOUT_MILLIS,
@@ -64,8 +68,9 @@ const confirmReads = ({ context }: PostgresInternals, partition: Partition, info
   }))
 
 /**
- * Begins the call, and checks that the client and the tenant layer use the same incarnation of the same store. If the
- * layer has to catch up first, the call begins again.
+ * Begins the call, and checks that the client and the tenant layer use the same incarnation of the same store. If they
+ * do not, the tenant layer may have yet to notice a restart or a restore. It gets time for that, and the call begins
+ * again.
  */
 const beginCall = Effect.fnUntraced(
   function*(call: UserCall, { prefix, recovery }: TenantRuntime, { context, storeId }: PostgresInternals) {
@@ -92,12 +97,15 @@ const hasFixedSnapshot = ({ isolation }: UserTransactionInfo): boolean =>
   isolation === "repeatable read" || isolation === "serializable"
 
 /** Explains why the commit could not check the read conflicts of a call, or returns `undefined` if it can. */
-const findUncheckableRead = (info: UserTransactionInfo, { readKeys, readRanges }: ReadWriteSet): string | undefined => {
-  if (!hasFixedSnapshot(info)) return undefined
+const findUncheckableRead = (
+  sqlTransaction: UserTransactionInfo,
+  { readKeys, readRanges }: ReadWriteSet
+): string | undefined => {
+  if (!hasFixedSnapshot(sqlTransaction)) return undefined
   const hasLongKey = readKeys.some((key) => key.length > MAX_INDEXED_KEY_BYTES)
   if (readRanges.length === 0 && !hasLongKey) return undefined
   const subject = hasLongKey ? `a key of more than ${MAX_INDEXED_KEY_BYTES} bytes` : "a range of keys"
-  const isolation = info.isolation.toUpperCase()
+  const isolation = sqlTransaction.isolation.toUpperCase()
   return `the effect depends on ${subject}, which cannot be checked at ${isolation}. ` +
     "The transaction does not see rows that others insert after its snapshot, so it could miss a conflict. " +
     "Run the SQL transaction at READ COMMITTED. Or, if it is your own read and may be out of date, pass " +
@@ -115,13 +123,14 @@ const withoutLocalNotifications = (tenant: TenantRuntime) => {
 }
 
 /**
- * Stages a commit request. `info.userVersions` counts the versionstamps that this call and the transaction's earlier
- * calls have used. `info.bytes` is the size of the earlier calls only.
+ * Stages a commit request. `sqlTransaction.userVersions` counts the versionstamps (ids in commit order, as of queued
+ * messages) that this call and the earlier ones have used. `sqlTransaction.bytes` is the size of the earlier calls
+ * only.
  */
 const stage = Effect.fnUntraced(function*(
   call: UserCall,
   reader: CallReader,
-  info: UserTransactionInfo,
+  sqlTransaction: UserTransactionInfo,
   request: CommitRequest,
   attempt: Attempt
 ): Effect.fn.Return<void, BackendError> {
@@ -131,23 +140,20 @@ const stage = Effect.fnUntraced(function*(
     )
   }
   if (request.mutations.length + request.readConflicts.length === 0) return
-  const rwSet = yield* Effect.try({
+  const readsAndWrites = yield* Effect.try({
     try: () => toReadWriteSet(request),
     catch: (cause) => toBackendError(cause, "read")
   })
-  const problem = findUncheckableRead(info, rwSet)
+  const problem = findUncheckableRead(sqlTransaction, readsAndWrites)
   if (problem !== undefined) return yield* invalidArgument(problem)
   yield* call.stage(
-    { ...info, bytes: info.bytes + rwSet.bytes },
-    rwSet,
-    yield* reader.digests(rwSet, foundRows(attempt))
+    { ...sqlTransaction, bytes: sqlTransaction.bytes + readsAndWrites.bytes },
+    readsAndWrites,
+    yield* reader.digests(readsAndWrites, foundRows(attempt))
   )
 })
 
-/**
- * Runs a transaction effect inside the transaction that is open on `client`. `partition` is the tenant's part of the
- * store. `pendingCommits` applies the writes that other such transactions have committed but left unapplied.
- */
+/** Runs a transaction effect inside the transaction that is open on `client`. */
 export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   tenant: TenantRuntime,
   client: UserClient,
@@ -158,28 +164,39 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
     return yield* misconfiguration(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
   }
   const { pendingCommits } = internals.context
+  // The tenant's part of the store, which has its own commit lock.
   const partition = partitionOf(tenant.prefix)
   const call = new UserCall(client, internals)
-  const info = yield* beginCall(call, tenant, internals)
-  if (hasFixedSnapshot(info) && info.previousPartition !== partitionToHex(partition)) {
+  const sqlTransaction = yield* beginCall(call, tenant, internals)
+  // With a fixed snapshot, COMMIT leaves the writes for the partition's next commit to apply. They must not pile up.
+  if (hasFixedSnapshot(sqlTransaction) && sqlTransaction.previousPartition !== partitionToHex(partition)) {
     pendingCommits.limitBacklog(partition)
   }
-  const reader = new CallReader(call, tenant, pendingCommits, BigInt(info.version))
+  const reader = new CallReader(call, tenant, pendingCommits, BigInt(sqlTransaction.version))
   let attempt: Attempt | undefined
   const body = Effect.flatMap(CurrentAttempt, (tx) => {
     attempt = tx
-    tx.size += info.bytes
-    for (let i = 0; i < info.userVersions; i++) tx.nextUserVersion()
+    // All calls of the SQL transaction commit together, so they share the size limit and the numbering of
+    // versionstamps.
+    tx.size += sqlTransaction.bytes
+    for (let i = 0; i < sqlTransaction.userVersions; i++) tx.nextUserVersion()
     return effect
   })
+  // A driver that reads through the application's connection, and stages instead of committing.
   const driver: DriverTransaction = {
     readVersion: reader.readVersion,
     get: reader.get,
     getRange: reader.getRange,
     commit: (request) => {
       const mustConfirm = reader.hasUnconfirmedReads && request.mutations.length === 0
-      const confirmed = mustConfirm ? confirmReads(internals, partition, info) : Effect.void
-      const staged = stage(call, reader, { ...info, userVersions: attempt!.nextUserVersion() }, request, attempt!)
+      const confirmed = mustConfirm ? confirmReads(internals, partition, sqlTransaction) : Effect.void
+      const staged = stage(
+        call,
+        reader,
+        { ...sqlTransaction, userVersions: attempt!.nextUserVersion() },
+        request,
+        attempt!
+      )
       return Effect.as(Effect.andThen(confirmed, staged), new Uint8Array(VERSIONSTAMP_BYTES))
     },
     close: () => {}

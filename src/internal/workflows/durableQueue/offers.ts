@@ -1,6 +1,11 @@
 /**
- * Records a workflow function's offers to persisted queues like steps, so that a replay does not add the elements
- * again. The exception is a `DurableQueue` element without a result, which is offered again after a resume or a retry.
+ * Makes it safe for a workflow's function to offer an element to a persisted queue. The function runs from its start in
+ * every replay, and would add the element each time. This file wraps the queues, so that an offer's result is stored in
+ * the execution's history, like that of an activity, and a replay returns that result instead.
+ *
+ * There is one exception. An execution would wait forever for a `DurableQueue` element whose job an operator has
+ * removed. After an operator resumes or retries the execution, an element that has no result is therefore offered
+ * again.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -20,7 +25,11 @@ import { describeCodecFailure, encodeValue } from "../storage/values.ts"
 
 const OFFER_SCHEMAS = { successSchema: Schema.String, errorSchema: PersistedQueueError }
 
-/** Runs an offer of a workflow's function as a recorded call. `id` is empty unless the application has chosen it. */
+/**
+ * Runs an offer once, and stores its result in the history. `frame` has the run of the workflow's function that makes
+ * the offer. `id` is empty unless the application has chosen it, and `isResumed` says that an operator has resumed the
+ * execution.
+ */
 export const recordOffer = (
   frame: Frame,
   queue: string,
@@ -33,22 +42,25 @@ export const recordOffer = (
   const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
   const exit = Effect.flatMap(Effect.exit(offer), (exit) => Exits.encodeExit(subject, OFFER_SCHEMAS, exit))
   const recorded = history.get(path)
-  // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
+  // The exception in this file's header. The element's result is stored as a deferred.
   const mayBeRemoved = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried)
-  const isRepeated = mayBeRemoved && !owner.isReadOnly && history.get(["deferred", `${queue}/${id}`]) === undefined
-  // The function sees only the recorded exit, so it would not retry a failure. A retry would not cure a defect.
+  const mustOfferAgain = mayBeRemoved && !owner.isReadOnly && history.get(["deferred", `${queue}/${id}`]) === undefined
+  // A repeated offer is retried here, because the function sees only the recorded exit, and so would not retry a
+  // failure. A retry would not cure a defect, which is only logged.
   const name = `${formatAddress(address)}: ${subject.name}`
   const warning = `${name} cannot be repeated. If the element's job was removed, the execution keeps waiting. ` +
     "Fix the cause, and run `workflows resume`"
-  const attempt = Effect.catchDefect(offer, (defect) => logWarning(warning, Cause.die(defect)))
+  const offerAgain = Effect.catchDefect(offer, (defect) => logWarning(warning, Cause.die(defect)))
   return calls.perform(frame.call, path, Exits.orDefectExit(exit)).pipe(
-    Effect.tap(isRepeated ? services.outside(retryUntilSuccess({ component: "jobs", name }, attempt)) : Effect.void),
+    Effect.tap(
+      mustOfferAgain ? services.outside(retryUntilSuccess({ component: "jobs", name }, offerAgain)) : Effect.void
+    ),
     Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
     Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)
   )
 }
 
-/** Records the offers that a workflow's function makes to the context's queues, so that a replay does not repeat them. */
+/** Returns the context with a `PersistedQueueFactory` whose queues record the offers of a workflow's function. */
 export const recordOffers = (
   context: Context.Context<never>,
   { isResumed }: { readonly isResumed: boolean }
@@ -61,6 +73,7 @@ export const recordOffers = (
         ...queue,
         offer: (value, settings) =>
           withFrame((frame) => {
+            // Outside a workflow, there is nothing to record.
             if (frame === undefined) return queue.offer(value, settings)
             const subject = { address: frame.run.address, name: `the offer to "${options.name}"` }
             // The failure is stored, and Effect's own error, or an exception in the schema, could quote a redacted value.
@@ -71,7 +84,9 @@ export const recordOffers = (
                 return Effect.fail(new Schema.SchemaError(new SchemaIssue.InvalidValue({ message })))
               })
             )
+            // An operator's retry must know which activity, if any, has offered the element.
             if (options.name.startsWith(DURABLE_QUEUE_PREFIX)) noteStart(frame, `offer/${options.name}/${settings?.id}`)
+            // Inside an activity, the activity's own recorded result keeps a replay from repeating the offer.
             if (frame.call !== undefined) return offer
             const checked = Effect.catchTag(offer, "SchemaError", Effect.die) as Effect.Effect<string, never>
             return recordOffer(frame, options.name, settings?.id ?? "", checked, { isResumed })

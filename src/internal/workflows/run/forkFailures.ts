@@ -1,7 +1,7 @@
 /**
- * A supervisor that collects the failures of fibers that a workflow's function has forked and does not await. Effect
- * does not log them, so a forked branch could die unnoticed. The driver logs `causes`. Failures in a replay are left
- * out, because an earlier run has met them.
+ * Collects the failures of fibers that a workflow's function has forked and does not await. Effect does not log them,
+ * so a forked branch could die unnoticed. `ForkFailures` is an Effect `Supervisor`, and the workflow engine logs its
+ * `causes`. It leaves out failures during a replay, because the earlier run has already met them.
  */
 import * as Cause from "effect/Cause"
 import * as Exit from "effect/Exit"
@@ -14,8 +14,8 @@ interface FiberState {
   blockedOn?: object | undefined
 }
 
-/** A parallel combinator blocks on a collection of its fibers. */
-const awaits = ({ blockedOn }: FiberState, fiber: unknown): boolean => {
+/** Whether a fiber is blocked on `fiber`. A parallel combinator, such as `Effect.all`, blocks on a collection. */
+const isAwaiting = ({ blockedOn }: FiberState, fiber: unknown): boolean => {
   if (blockedOn instanceof Set) return blockedOn.has(fiber)
   if (Array.isArray(blockedOn)) return blockedOn.includes(fiber)
   return blockedOn === fiber
@@ -52,10 +52,11 @@ export class ForkFailures implements Supervisor {
     this.#fibers.delete(fiber)
     if (Exit.isSuccess(exit) || Cause.hasInterruptsOnly(exit.cause) || this.#isReplaying()) return
     const error = Cause.squash(exit.cause)
-    // Something receives this error. If it came from a fork that was joined after it had failed, that needs no log
-    // either.
-    if (fiber === this.#root || (parent !== undefined && awaits(parent, fiber))) this.causes.delete(error)
-    // Races and streams start fibers without a parent, and pass their errors on. So does a parent that is still running.
+    const isReceived = fiber === this.#root || (parent !== undefined && isAwaiting(parent, fiber))
+    // The same error may have been collected from a fork that was joined only after it had failed.
+    if (isReceived) this.causes.delete(error)
+    // A defect is always collected, but a typed error only if the parent waits for something else. A parent that is
+    // still running may pass the error on. So do races and streams, whose fibers have no parent.
     else if (Cause.hasDies(exit.cause) || (parent?.isBlocked && !Cause.isDone(error))) {
       this.causes.set(error, exit.cause)
     }
@@ -65,7 +66,11 @@ export class ForkFailures implements Supervisor {
 const textsOfDefects = (cause: Cause.Cause<unknown>): ReadonlyArray<string> =>
   cause.reasons.flatMap((reason) => reason._tag === "Die" ? [String(sanitizeThrown(reason.defect))] : [])
 
-/** A set of defects. It compares their texts, because a defect that passes through an activity is stored and decoded again. */
+/**
+ * The defects that a forked branch or a child workflow has already reported. If one then fails the workflow's function
+ * too, it must not be reported twice. Defects are compared by their texts, because one that passes through an activity
+ * is stored and decoded again.
+ */
 export class ReportedDefects {
   readonly #texts = new Set<string>()
 

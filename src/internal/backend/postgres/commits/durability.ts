@@ -1,16 +1,17 @@
 /**
- * Waits until versions that a backend layer has read are durable (`durabilityFunctions.ts`).
+ * Makes a transaction wait until the data that it has read is safely on disk. In PostgreSQL, a commit can be visible
+ * before it is flushed or replicated. Without the wait, a read-only transaction could return that commit's data, and a
+ * crash then lose it.
  *
- * A commit can be visible before it is flushed or replicated. Without the wait, a read-only transaction could return
- * its data, and a crash then lose it. Waiters share one query for each _partition_ (normally one tenant). An
- * _incarnation_ is a period without a restart, a failover or a restore.
+ * The waiters of one _partition_ (normally one tenant) share a query, which calls the SQL procedure `confirm`.
  *
  * Owner: the backend layer.
  *
- * 1. A partition has at most one call of `confirm` in flight. It names the highest version that was waiting when it was
- *    sent, and completes exactly those waiters.
- * 2. A call names the incarnation in which its versions were read, so it fails if they may have been lost.
- * 3. A waiter must hold no connection, because the call needs one.
+ * 1. A partition has at most one query in flight. It names the highest version that was waiting when it was sent, and
+ *    completes exactly those waiters.
+ * 2. A query names the _incarnation_ in which its versions were read: the period since the last restart, failover or
+ *    restore. It fails if that period has ended, because the versions may have been lost.
+ * 3. A waiter must hold no connection, because the query needs one.
  */
 import { runClean } from "../../../base/platform/asyncContext.ts"
 import type { Pool } from "../connections/pool.ts"
@@ -33,7 +34,7 @@ export class DurabilityWaits {
   readonly #schema: string
   readonly #pool: Pool
   readonly #incarnations: IncarnationTracker
-  /** The waiters for the next call, for each partition that has a call in flight. */
+  /** The waiters for the next query, for each partition that has a query in flight. */
   readonly #waiting = new Map<Partition, Array<Waiter>>()
 
   constructor(schema: string, pool: Pool, incarnations: IncarnationTracker) {
@@ -47,15 +48,15 @@ export class DurabilityWaits {
     return new Promise((resolve, reject) => {
       const waiter = { incarnation, version, resolve, reject }
       const waiting = this.#waiting.get(partition)
-      if (waiting === undefined) void runClean(() => this.#run(partition, [waiter]))
+      if (waiting === undefined) void runClean(() => this.#serveWaiters(partition, [waiter]))
       else waiting.push(waiter)
     })
   }
 
-  async #run(partition: Partition, waiting: Array<Waiter>): Promise<void> {
+  async #serveWaiters(partition: Partition, waiting: Array<Waiter>): Promise<void> {
     this.#waiting.set(partition, waiting)
     do {
-      // Wait so that the other attempts of the same snapshot join the call.
+      // Wait so that the other transactions that have read the same snapshot share the query.
       await new Promise((resolve) => setImmediate(resolve))
       const { current } = this.#incarnations
       const waiters = waiting.splice(0)
@@ -63,7 +64,7 @@ export class DurabilityWaits {
       for (const { incarnation, reject } of waiters) if (incarnation !== current) reject(incarnationEndedError())
       if (batch.length === 0) continue
       const highestVersion = batch.reduce((max, { version }) => version > max ? version : max, 0n)
-      await this.#call(current, partition, highestVersion).then(
+      await this.#queryDurability(current, partition, highestVersion).then(
         () => batch.forEach(({ resolve }) => resolve()),
         (cause) => batch.forEach(({ reject }) => reject(cause))
       )
@@ -72,10 +73,11 @@ export class DurabilityWaits {
   }
 
   /**
-   * Calls the SQL procedure `confirm`, which waits for the flush. With synchronous standbys it returns a version, which
-   * `publish` then records as durable, because only the client learns whether the wait was cancelled.
+   * Calls the SQL procedure `confirm`, which waits for the flush. With synchronous standbys, that wait can be
+   * cancelled, and PostgreSQL tells only the client. `confirm` then cannot record the version as durable itself. It
+   * returns the version, and this client records it with `publish`.
    */
-  #call(incarnation: string, partition: Partition, version: bigint): Promise<void> {
+  #queryDurability(incarnation: string, partition: Partition, version: bigint): Promise<void> {
     const target = [incarnation, array("bytea", [partition])]
     const schema = this.#schema
     return this.#pool.use(async (connection) => {

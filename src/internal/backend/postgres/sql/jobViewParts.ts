@@ -1,15 +1,15 @@
 /**
- * The SQL expressions about a job type that several of the operators' views share. They decode the store's rows, whose keys
- * are packed tuples. Each function takes `schema`, the quoted name of the store's PostgreSQL schema.
+ * The SQL that computes a job type's counts, its pause and its next due time, for the views that operators and
+ * autoscalers query without a process of the application. The store has only binary keys and values, so this SQL must
+ * decode the keys of `jobs/storage/` itself, and must change whenever they do.
  *
- * The enclosing query must have two aliases, which the builder `names("j")` provides:
+ * A key is a packed tuple, and is read like a path through folders. `children(prefix)` lists the elements that follow a
+ * prefix. Each of its rows has the `element` as text, its `packed` bytes, the longer `prefix` that ends with it, and
+ * the first `key` and `value` under that prefix.
  *
- * - `t` is a tenant. `t.prefix` begins the keys of its rows.
- * - `n` is the name of a job type in that tenant. `n.packed` is the packed name, and `n.prefix` begins the type's keys.
- *
- * The builder `children(prefix)` lists the tuple elements that follow a prefix, like the entries of a folder. Each of its
- * rows has the `element` as text, its `packed` bytes, the longer `prefix` that ends with it, and the first `key` and `value`
- * under that prefix. `OFFSET 0` keeps PostgreSQL from merging a subquery into its caller, which would repeat its work.
+ * The enclosing query provides the aliases `t` for the tenant and `n` for the job type's name, each with the `prefix`
+ * of its keys. `n.packed` is the packed name. `schema` is the quoted name of the store's PostgreSQL schema. `OFFSET 0`
+ * keeps PostgreSQL from merging a subquery into its caller, which would repeat its work.
  */
 import * as Tuple from "../../../../Tuple.ts"
 import { bytesSql, ZERO } from "./decodeFunctions.ts"
@@ -71,7 +71,7 @@ const NO_KEY = bytesSql(Tuple.pack([null]))
  * job of each is read. The index "pending" has the scheduled jobs. "now" has those that were due when they were
  * added, with a versionstamp (their commit order) before the due time.
  */
-const dueOf = (schema: string, hasKey: number, packedKey: string): string => {
+const earliestDueInQueue = (schema: string, hasKey: number, packedKey: string): string => {
   const { children } = makeBuilders(schema)
   const firstDue = (index: string, offset: number) => {
     const due = toNumber(`(${schema}.decode_element(p.key, length(p.prefix) + ${offset})).element`)
@@ -95,24 +95,24 @@ const dueOf = (schema: string, hasKey: number, packedKey: string): string => {
  */
 export const oldestDue = (schema: string): string => {
   const { children, once, time } = makeBuilders(schema)
-  const table = (name: string) => children(key("n.prefix", "next", name))
+  const entriesOf = (name: string) => children(key("n.prefix", "next", name))
   const sample = (source: string, since = "NULL::float8", condition = "true") =>
     `(SELECT k.packed, ${since} AS since FROM ${source}, ${
       children("c.prefix")
     } k WHERE ${condition} LIMIT ${SAMPLED_KEYS})`
   // An entry of "ready" is `[lane a, priority b, hash c, concurrency key k]`.
-  const ready = sample(`${table("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")} c`)
+  const ready = sample(`${entriesOf("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")} c`)
   // An entry of "hold-end" is `[hash of the limits a, end time c, concurrency key k]`.
-  const firstEnds = `${table("hold-end")} a, LATERAL (SELECT e.* FROM ${children("a.prefix")} e LIMIT 1) c`
-  const resumed = sample(firstEnds, toNumber("c.element"), `${time(toNumber("c.element"))} <= now()`)
+  const firstHoldEnds = `${entriesOf("hold-end")} a, LATERAL (SELECT e.* FROM ${children("a.prefix")} e LIMIT 1) c`
+  const resumed = sample(firstHoldEnds, toNumber("c.element"), `${time(toNumber("c.element"))} <= now()`)
   // `q` is a sampled concurrency key, and `j.v` the earliest due time in its queue. The jobs of a key that was held count as
   // due only from the end of the hold, `q.since`.
-  const ofKeys = `(SELECT min(GREATEST(j.v, q.since)) FROM (${ready} UNION ALL ${resumed}) q,
-    ${once(dueOf(schema, 1, "q.packed"))} j WHERE j.v IS NOT NULL)`
+  const earliestOfSampledKeys = `(SELECT min(GREATEST(j.v, q.since)) FROM (${ready} UNION ALL ${resumed}) q,
+    ${once(earliestDueInQueue(schema, 1, "q.packed"))} j WHERE j.v IS NOT NULL)`
   // `d` is the first entry of "due", whose element is a time.
-  const nextWake = `(SELECT ${toNumber("d.element")} FROM ${table("due")} d LIMIT 1)`
+  const nextWake = `(SELECT ${toNumber("d.element")} FROM ${entriesOf("due")} d LIMIT 1)`
   return `CASE WHEN NOT ${isTypePaused(schema)} THEN ${
-    time(`LEAST(${dueOf(schema, 0, NO_KEY)}, ${ofKeys}, ${nextWake})`)
+    time(`LEAST(${earliestDueInQueue(schema, 0, NO_KEY)}, ${earliestOfSampledKeys}, ${nextWake})`)
   } END`
 }
 
@@ -125,23 +125,25 @@ export const oldestDue = (schema: string): string => {
  */
 export const nextStart = (schema: string): string => {
   const { children, fields, get, time } = makeBuilders(schema)
-  const table = (name: string) => children(key("n.prefix", "next", name))
+  const entriesOf = (name: string) => children(key("n.prefix", "next", name))
   const sample = (source: string, since: string) =>
     `(SELECT k.packed, ${since} AS since FROM ${source} c, ${children("c.prefix")} k LIMIT ${SAMPLED_KEYS + 1})`
   // The aliases `a`, `b`, `c` and `k` are the parts of an index entry, as in `oldestDue`. Each sampled concurrency key
   // becomes a row `q`, whose `since` is the time from which its jobs may start. For a ready key, that time is 1 ms, long past.
   const keys = [
-    sample(`${table("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")}`, "1::float8"),
-    `SELECT h.* FROM ${table("hold-end")} a, LATERAL ${sample(children("a.prefix"), toNumber("c.element"))} h`,
-    sample(table("due"), toNumber("c.element"))
+    sample(`${entriesOf("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")}`, "1::float8"),
+    `SELECT h.* FROM ${entriesOf("hold-end")} a, LATERAL ${sample(children("a.prefix"), toNumber("c.element"))} h`,
+    sample(entriesOf("due"), toNumber("c.element"))
   ].join(" UNION ALL ")
   // Field 3 of a key's limits is the end of its pause (`jobs/storage/limits.ts`).
   const pausedUntil = `(${fields(get(`(${key("n.prefix", "key-limits")} || q.packed)`), 3)}).numbers[3]`
   // A key without jobs is never due.
-  const startOfKey = `GREATEST(COALESCE(${dueOf(schema, 1, "q.packed")}, 'Infinity'), q.since, ${pausedUntil})`
+  const startOfKey = `GREATEST(COALESCE(${
+    earliestDueInQueue(schema, 1, "q.packed")
+  }, 'Infinity'), q.since, ${pausedUntil})`
   // The last condition is always true. It lowers the planner's estimate of rows, so that PostgreSQL does not spend seconds on
   // compiling the query.
-  return `LATERAL (SELECT ${time(`LEAST(${dueOf(schema, 0, NO_KEY)}, min(${startOfKey}))`)} AS due_at,
+  return `LATERAL (SELECT ${time(`LEAST(${earliestDueInQueue(schema, 0, NO_KEY)}, min(${startOfKey}))`)} AS due_at,
           count(*) FILTER (WHERE ${time("q.since")} <= now()) > ${SAMPLED_KEYS} AS has_more
         FROM (${keys} OFFSET 0) q WHERE length(q.packed) = octet_length(q.packed) OFFSET 0)`
 }

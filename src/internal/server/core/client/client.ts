@@ -1,8 +1,9 @@
 /**
  * Sends calls and casts to a server, which may run in any process. `api/client.ts` builds the public client on this.
  *
- * A cast is always enqueued. A call takes the route that `chooseRoute` picks. If a handle, a host or a guest in this
- * process takes the call, it continues in `localSend.ts`. Otherwise `queuedCall.ts` enqueues it and waits for the reply.
+ * A cast is always enqueued. For a call, the queue costs two transactions, so a process that has the server's handlers
+ * tries to handle the call itself, in one. A _dispatcher_ is a part of this process that has those handlers, such as a
+ * host. If `chooseRoute` finds none, the call is enqueued, and the caller waits for the reply.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -26,12 +27,12 @@ import { deliverQueued } from "./queuedCall.ts"
 import { type CallDispatcher, type CallOperation, chooseRoute, getDispatchers } from "./route.ts"
 import { inSendSpan } from "./sendSpan.ts"
 
-/** The dispatcher of a handle, whose calls fail when `onStop` fires. */
+/** The dispatcher of a handle, the object that starting a server returns. Its calls fail when `onStop` fires. */
 export interface HandleDispatcher extends CallDispatcher {
   readonly onStop: CancelSignal<unknown>
 }
 
-/** Sends a validated call on its route, and returns its decoded reply. */
+/** Sends a validated call, and returns its decoded reply. `handle` is given if the call is made through a handle. */
 export const sendCall = (
   target: ClientTarget,
   operation: CallOperation,
@@ -44,7 +45,7 @@ export const sendCall = (
     call.checked.message.tag,
     findDispatchers(target, handle)
   )
-  // `send` leads to `sendOnRoute` in `localSend.ts`, or for a guest's call to `sendAsGuest` in `hosting/guestCalls.ts`.
+  // `send` continues in `localSend.ts` if the server runs here, and otherwise in `hosting/guestCalls.ts`.
   if (dispatcher !== undefined) return dispatcher.send(target.keys.ref, route, call)
   return runCall(target, call, (pending) => deliverQueued(target, pending))
 }
@@ -60,11 +61,11 @@ const findDispatchers = (
 /** Validates casts and enqueues them in one transaction. */
 export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) => {
   const send = Effect.withFiber((fiber): Effect.Effect<void, CastError> => {
-    const identify = () => {
+    const makeMessageId = () => {
       const id = newIdentity(target.tenant.backend)
       return operation === "castAll" ? id : traceMessageId(fiber.context, id)
     }
-    const items = encodeCasts(target, operation, messages, getSendMetadata(target, fiber), identify)
+    const items = encodeCasts(target, operation, messages, getSendMetadata(target, fiber), makeMessageId)
     return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
   })
   const tag = operation === "castAll" ? undefined : messages[0]![0]

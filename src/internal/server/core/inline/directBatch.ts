@@ -4,7 +4,9 @@
  * info) overtakes the queue.
  *
  * Concurrent transactions on one server would conflict, so the messages that arrive during a transaction form the next
- * batch. A lone message is a batch of one. Three policies extend `DirectBatcher`:
+ * batch. A `Sender` is one such message, with the `Deferred` on which its sender waits for the result.
+ *
+ * `DirectBatcher` forms the batches and runs their transactions. Its three subclasses, the policies, decide the rest:
  *
  * | Policy              | Messages                       | If the server is busy | After a conflict  |
  * | ------------------- | ------------------------------ | --------------------- | ----------------- |
@@ -15,8 +17,8 @@
  * Owner: one fiber per batch, which shutdown waits for. A sender only awaits its result, so its timeout or interruption
  * cannot lose an action or leak a lock.
  *
- * 1. The senders of a batcher are in arrival order, and `core/client/occupancy.ts` bounds their number. A batcher has
- *    at most one batch that runs or waits for the server's mutex, which orders its transactions in this process.
+ * 1. A batcher's messages are in arrival order, and `maxQueueLength` bounds their number. A batcher has at most one
+ *    batch that runs or waits for the server's mutex, which orders its transactions in this process.
  * 2. A message stays in its batcher until it has a result or its sender stops waiting. After that no new transaction
  *    includes it, so it is handled at most once, and a call is never both replied to and enqueued.
  */
@@ -115,6 +117,7 @@ export abstract class DirectBatcher implements ReadPolicy {
   abstract awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown>
   /** Runs the next batch, with `transact`, or settles the waiting messages without one. It holds the server's mutex. */
   protected abstract runBatch(): Effect.Effect<void>
+  /** Returns the reads of the server's state that a transaction should prefetch. */
   abstract stateReads(tx: Attempt): ReadonlyArray<Read>
   /** Returns `Blocked` if the messages must not run on the server as the transaction has found it. */
   protected abstract findObstacle(tx: Attempt, status: ServerStatus): Effect.Effect<Blocked | undefined>
@@ -141,8 +144,8 @@ export abstract class DirectBatcher implements ReadPolicy {
   }
 
   /**
-   * Sends a message, and returns its progress as soon as that is known. `ticket` is a call's place under this process's
-   * limits on calls in progress (admission).
+   * Sends a message, and returns what has become of it: for example, that it has a reply or must be enqueued. `ticket`
+   * is a call's place under this process's limits on calls in progress (admission).
    */
   send({ data, input }: DirectMessage, ticket?: Ticket): Effect.Effect<MessageProgress, DirectFailure | QueueFull> {
     return withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
@@ -159,13 +162,15 @@ export abstract class DirectBatcher implements ReadPolicy {
         wasAttempted: false,
         permit: undefined,
         ticket,
+        // What the message holds, such as `permit`, is released when the sender and each transaction are done with it.
         holders: 1,
+        // Counts the message towards `maxQueueLength` until `leave` is called.
         leave: occupancy?.enter(keepsQueueOrder ? "inline" : "outOfBand", input.key),
         result: Deferred.makeUnsafe()
       }
       setFinalizer(() => {
         this.senders.delete(sender)
-        removeHolder(sender)
+        releaseIfLastHolder(sender)
       })
       ticket?.enterTransaction()
       return this.submit(sender)
@@ -213,7 +218,7 @@ export abstract class DirectBatcher implements ReadPolicy {
     return Effect.map(Effect.exit(runTransaction(this.server.tenant, body, options)), (exit) => {
       if (Exit.isSuccess(exit)) this.#reportCommit(batch, exit.value)
       else this.onFailed(batch, diagnose(this.server, batch[0]!, progress, exit.cause))
-      for (const sender of batch) removeHolder(sender)
+      for (const sender of batch) releaseIfLastHolder(sender)
     })
   }
 
@@ -280,7 +285,10 @@ export abstract class DirectBatcher implements ReadPolicy {
     }
   }
 
-  /** Removes senders before any of them resumes, because one that resumes can start the next batch. Then reports to each. */
+  /**
+   * Gives messages their results. It first removes all of them from the batcher, because a sender that resumes can
+   * start the next batch.
+   */
   protected settle(senders: ReadonlyArray<Sender>, report: (sender: Sender, index: number) => void): void {
     for (const sender of senders) {
       this.senders.delete(sender)
@@ -295,6 +303,10 @@ export abstract class DirectBatcher implements ReadPolicy {
   }
 }
 
+/**
+ * Finds out why a batch has failed. Only its first message is ever blamed: if a later one fails, the batch is
+ * shortened.
+ */
 const diagnose = (
   server: ServerInstance,
   first: Sender,
@@ -319,7 +331,7 @@ const diagnose = (
 }
 
 /** Releases what a message holds, once its sender has stopped waiting and no transaction includes it. */
-const removeHolder = (sender: Sender): void => {
+const releaseIfLastHolder = (sender: Sender): void => {
   sender.holders--
   if (sender.holders > 0) return
   sender.leave?.()

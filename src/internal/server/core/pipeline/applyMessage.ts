@@ -1,8 +1,10 @@
 /**
- * Applies one message of a batch (`apply.ts`): runs its handler, collects its actions and answers its caller. The new state
- * stays in memory until `finish.ts` writes it, and nothing takes effect before the transaction commits.
+ * Applies one message of a batch (`apply.ts`): runs its handler, collects its actions and answers its caller. Queued
+ * messages, `callTx`, the outcomes of locked handlers and `direct` messages (which skip the queue) all pass through
+ * here, so the same checks apply to each. `source.kind` says which of these a batch has.
  *
- * A `direct` message has skipped the queue: it is an inline call, a priority message or an info message.
+ * A `Delivery` is the decoded message, `input`, with what its source adds. The new state stays in memory until
+ * `finish.ts` writes it, and nothing takes effect before the transaction commits.
  */
 import * as Effect from "effect/Effect"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
@@ -22,7 +24,8 @@ import { sendOrDefer } from "./reply.ts"
 /** Applies a message in its sender's context, if it has one, so that its logs and spans belong to the sender. */
 export const applyInContext = (batch: Batch, delivery: Delivery, state: unknown) => {
   const { context, input, lockCount = 0 } = delivery
-  // A handler commits each time that it takes the lock, whereas the outcome of the locked handler commits only once.
+  // Gives ids to the work that the handler creates, such as jobs. A message that takes the lock again runs and commits
+  // its handler again, so the ids depend on `lockCount`. The outcome of its locked handler commits only once.
   batch.tx.identities = new IdentitySource(input.id, batch.source.kind === "lock" ? "release" : lockCount)
   batch.invoker.beginMessage(input.attempt, context)
   return context === undefined || !batch.invoker.isTraced
@@ -37,17 +40,20 @@ const applyMessage = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<AppliedMessage, HandlerCrash> {
   const { loaded, invoker, server, source, tx } = batch
   const { input } = delivery
-  const { caller, key, message } = input
+  const { caller, key: idempotencyKey, message } = input
   if (source.kind === "direct") registerInlineCall(tx, caller)
   // A duplicate, an expired message and the message of a cancelled timer never reach their handler.
   const dropped = yield* tryDrop(batch, delivery, state)
   if (dropped !== undefined) return dropped
+  // A message does not run again if its handler was found impure, or its state was too slow to encode.
   const earlierCrash = recallCrash(batch, input)
   if (earlierCrash !== undefined) return yield* Effect.fail(earlierCrash)
 
-  const isOfQueue = source.kind === "queue" || delivery.toEnvelope !== undefined
+  // For tracing, an inline call counts as a queued message. No other direct message has `toEnvelope`.
+  const isTracedAsQueued = source.kind === "queue" || delivery.toEnvelope !== undefined
+  // `run` replaces the handler when the message delivers the outcome of its locked handler.
   const result = yield* delivery.run === undefined
-    ? handle(server, invoker, input, state, isOfQueue)
+    ? handle(server, invoker, input, state, isTracedAsQueued)
     : delivery.run(invoker, state)
   // A priority or info message runs while another message holds the lock, but must not take that lock away.
   const isLockedByOther = loaded.header.lock !== undefined && source.kind !== "lock"
@@ -64,11 +70,11 @@ const applyMessage = Effect.fnUntracedEager(function*(
   // The handler may have answered its own call with `replyTo`. As in the queue, that reply wins unless it was rolled back.
   const isRolledBack = handled.outcome === "error" || handled.outcome === "rejected"
   if (source.kind === "direct" && !isRolledBack) reply = getInlineReply(tx) ?? reply
-  if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
+  if (idempotencyKey !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
   if (caller !== undefined) {
     // A server that terminates cannot send a deferred reply.
     if (handled.terminates === true) reply ??= Replies.killed
-    // The source of a direct message passes its reply on.
+    // A direct message's reply is returned to its sender in memory. `undefined` means that the handler replies later.
     if (source.kind !== "direct" || reply === undefined) yield* sendOrDefer(batch, message, caller, handled, reply)
   }
   const outcome = handled.crashCause === undefined ? handled.outcome : "crash"

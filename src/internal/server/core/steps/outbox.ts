@@ -1,6 +1,9 @@
 /**
- * Encodes the durable actions that a handler requests, and appends them to the server's outbox in the handler's
- * transaction. A worker runs them later, so they survive a crash after the commit.
+ * Stores the durable actions that a handler requests in the handler's own transaction, so that a crash after the commit
+ * cannot lose them. They go to the server's _outbox_, the queue from which workers later run them as jobs.
+ *
+ * Each message encodes its own actions, so that an invalid payload fails that message. They are appended together at
+ * the end of the batch.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -29,6 +32,7 @@ const encodeDurable = (
   const encoded = roundTrip(getActionJobModels(definition).get(tag)!.codec, { tuid, payload })
   if (Result.isFailure(encoded)) return Result.fail(invalidPayload(server, tag, encoded.failure))
   const { bytes, value } = encoded.success
+  // The id depends on the message, the tag and the payload, so a handler that runs again gives its action the same id.
   const id = nextIdentity(tx, {
     subject: ["action", tag],
     payload: () =>
@@ -37,6 +41,7 @@ const encodeDurable = (
   return Result.map(checkPayloadSize(server, tag, bytes, DATA_LIMIT_BYTES), (data) => ({ id, tag, data }))
 }
 
+/** Returns the address of the `onEnd` cast that tells the server of an action's end, if the action declares one. */
 const continuationOf = ({ definition: { actions, hosted, name }, keys }: ServerInstance, action: string) => {
   const tag = actions.get(action)!.durable!.onEnd
   return tag === undefined ? undefined : { name, hosted, tuid: keys.tuid, tag }
@@ -60,7 +65,10 @@ export const encodeDurableActions = (
   return Result.all(requests.map(toEntry))
 }
 
-/** Appends durable actions to the outbox. */
+/**
+ * Appends durable actions to the outbox. It first stores which parts of their payloads are secret, so that tools
+ * without the definition can hide those.
+ */
 export const enqueueDurableActions = (
   server: ServerInstance,
   tx: Attempt,

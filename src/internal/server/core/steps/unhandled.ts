@@ -1,7 +1,6 @@
 /**
- * Adds a message that was dead-lettered, removed or dropped as expired to its server's message history, so that an
- * operator sees what became of it. Tools call this without the definition. `keys.historyLength` is then `undefined`,
- * and the length in the server's stored header applies.
+ * Adds a message that was dead-lettered, removed or dropped as expired to its server's _history_, the stored list of
+ * its latest messages. Otherwise an operator could not see what became of the message.
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -23,10 +22,12 @@ export const recordUnhandled = Effect.fnUntraced(function*(
     tx.get(keys.header),
     tx.get(Manifest.manifestKey(tx.prefix, keys.ref.name), "snapshot")
   ])
+  // The admin tools do not have the server's definition, so they use the length in the server's stored header.
   const length = keys.historyLength ?? Header.tryDecode(header)?.historyLength
   if (length === undefined) return
   const { payload = null, tag = "", trace } = Envelopes.tryDecode(message) ?? {}
-  // The manifest has the secrets of every application version. Without one, the empty mask hides the whole payload.
+  // The mask says which parts of the payload are secret. It comes from the manifest, the stored description of the
+  // definition, which knows the secrets of every application version. Without a manifest, the whole payload is hidden.
   const mask = Manifest.messageMask(Manifest.decode(manifest), tag)
   const entry = { id, tag, outcome, attempts, durationMillis: undefined, traceId: trace?.traceId, payload, mask }
   yield* resizeAndAppend(tx, keys, length, [entry])

@@ -1,4 +1,8 @@
-/** The types of transactional calls and of `callTx`. */
+/**
+ * The types of `callTx`, which runs a server's handler inside the caller's transaction. They make the compiler reject
+ * what cannot work there: a server that is not hosted, a call without `transactional: true`, and an action that is not
+ * durable. A string or a property name in place of a type is the message that the compiler then shows.
+ */
 import type * as Effect from "effect/Effect"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -41,7 +45,7 @@ export interface HostedMessages<M, Tuid> {
   readonly "~effect-dgen/DgenServer/HostedMessages"?: { readonly messages: M; readonly tuid: Tuid }
 }
 
-/** The type of `callTx` for the definition whose class is `Self`. */
+/** The type of `callTx` for the definition whose class is `Self`. It is callable only if that definition is hosted. */
 export type CallTx<Self> = Self extends { readonly Service: infer Service }
   ? keyof HostedMessages<never, never> extends keyof Service ?
     Service extends HostedMessages<infer M, infer Tuid> ? CallTxFunction<M, Tuid> : never
@@ -53,7 +57,11 @@ type CallTxFunction<M, Tuid> = <T extends keyof M & string>(
   ...args: TimerArgs<PayloadOf<M[T]>, HostedAddress<Tuid>>
 ) => Effect.Effect<SuccessOf<M[T]>, ErrorOf<M[T]> | CallTxError, Transaction>
 
-/** The `Server` parameter of an action request. Only a definition with transactional calls tells the two kinds apart. */
+/**
+ * The brand of a request for the action `T`, where `M` are the definition's messages and `A` its actions. It is the
+ * definition's name. If the definition has transactional calls, a durable action also gets `OnlyDurableActions`, which
+ * the handlers of those calls require of every action that they return.
+ */
 export type ActionServer<Name extends string, M, A, T> = [TransactionalTag<M>] extends [never] ? Name
   : T extends DurableTag<A> ? Name & OnlyDurableActions
   : Name

@@ -1,7 +1,12 @@
 /**
- * The two ways to deliver a batch of events to a projection's handler. `layerProjection` runs the handler and then
- * advances the cursor, so a crash between the two repeats the batch. `layerProjectionTx` does both in one transaction,
- * so its writes take effect exactly once, but its handler must be pure.
+ * Delivers a batch of events to a projection, which is a handler that receives the events of all servers of a
+ * definition, for example to fill a read model. A stored cursor says how far it has come. The cursor must never pass an
+ * event that was not handled, and there are two ways to ensure that:
+ *
+ * - `deliverAtLeastOnce`, for `layerProjection`, runs the handler and then advances the cursor. A crash between the two
+ *   repeats the batch.
+ * - `deliverInTransaction`, for `layerProjectionTx`, does both in one transaction. The handler's writes take effect
+ *   exactly once, but it must be pure.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -24,7 +29,10 @@ import { conflictWithKills } from "./log.ts"
 /** Passes a batch to the application's handler, or to its `onDelete`. */
 export type Handler<R> = (batch: Batch) => Effect.Effect<unknown, unknown, R>
 
-/** The result of one delivery attempt. `Stale` means that the batch must be read again, and is not a failure. */
+/**
+ * The result of one delivery attempt. `NoBatch` is a string that says why there was nothing to deliver. `Stale` means
+ * that the batch must be read again, and is not a failure.
+ */
 export type Outcome =
   | NoBatch
   | { readonly _tag: "Committed" | "Stale"; readonly batch: Batch }
@@ -56,9 +64,9 @@ const advance = (cursor: ProjectionCursor, batch: Batch): Effect.Effect<boolean>
     runTransaction(cursor.tenant, (tx) => cursor.advance(tx, batch))
   )
 
-/** Reads a batch in its own transaction. `commit` handles its events, and returns whether it advanced the cursor. */
+/** Reads a batch in its own transaction. `handleAndAdvance` returns whether it has advanced the cursor. */
 export const deliverAfterRead =
-  (commit: (cursor: ProjectionCursor, batch: Batch) => Effect.Effect<boolean, unknown>): Delivery =>
+  (handleAndAdvance: (cursor: ProjectionCursor, batch: Batch) => Effect.Effect<boolean, unknown>): Delivery =>
   (cursor, size, onRead) =>
     Effect.flatMap(runTransaction(cursor.tenant, (tx) => cursor.read(tx, size.limit)), (batch) => {
       if (typeof batch === "string") return Effect.succeed(batch)
@@ -67,7 +75,7 @@ export const deliverAfterRead =
         if (batch.error !== undefined) return Effect.fail(batch.error)
         if (batch.items.length === 0) return advance(cursor, batch)
         const warn = warnWhileRunning(`${cursor.label}: a batch`)
-        return inSpan(cursor, batch, Effect.raceFirst(commit(cursor, batch), warn))
+        return inSpan(cursor, batch, Effect.raceFirst(handleAndAdvance(cursor, batch), warn))
       }
       return Effect.matchCause(deliver(), {
         onSuccess: (isCommitted): Outcome => ({ _tag: isCommitted ? "Committed" : "Stale", batch }),
@@ -87,21 +95,22 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
   Effect.suspend(() => {
     const { keys, tenant } = cursor
     const subject = { definition: keys.events, keys: { tuid: [], tuidText: PROJECTION_TUID } }
-    /** The batch and the handler's sandbox of the latest attempt that has read a batch. */
-    let latest: { readonly batch: Batch; readonly runner: HandlerInvoker } | undefined
+    /** From the latest attempt that has read a batch. `invoker` keeps the handler pure, and holds its logs back. */
+    let latest: { readonly batch: Batch; readonly invoker: HandlerInvoker } | undefined
     const body = withAttempt(Effect.fnUntraced(function*(tx, context) {
       const batch = yield* cursor.read(tx, size.limit)
       if (typeof batch === "string") return batch
       onRead(batch)
-      const runner = new HandlerInvoker(subject, tx, context)
-      latest = { batch, runner }
+      const invoker = new HandlerInvoker(subject, tx, context)
+      latest = { batch, invoker }
       if (batch.error !== undefined) return yield* Effect.fail(batch.error)
       // The batch comes from this transaction's snapshot, so the cursor can always be advanced.
       yield* cursor.advance(tx, batch)
       if (batch.items.length > 0) {
+        // Killing a server erases its events, so nothing that is derived from them may commit after a kill.
         conflictWithKills(tx, batch)
-        yield* inSpan(cursor, batch, runner.run(keys.name, suspendUserEffect(() => handler(batch))))
-        tx.onCommit.push(() => runner.logs.flush())
+        yield* inSpan(cursor, batch, invoker.run(keys.name, suspendUserEffect(() => handler(batch))))
+        tx.onCommit.push(() => invoker.logs.flush())
       }
       return { _tag: "Committed", batch } satisfies Outcome
     }))
@@ -114,13 +123,13 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
       (cause): Effect.Effect<Outcome, BackendError> => {
         // The handler has not run, so only the store can have failed.
         if (latest === undefined) return Effect.failCause(cause as Cause.Cause<BackendError>)
-        const { batch, runner } = latest
+        const { batch, invoker } = latest
         const error = Cause.squash(cause)
         if (isConflict(error) || (batch.items.length > 1 && exceedsLimits(error))) {
           size.shrink(batch.items.length)
           return Effect.succeed({ _tag: "Stale", batch })
         }
-        runner.logs.flush()
+        invoker.logs.flush()
         return Effect.succeed({ _tag: "Failed", batch, cause })
       }
     )

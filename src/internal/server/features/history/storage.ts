@@ -1,20 +1,22 @@
 /**
- * The history of a server: its latest handled messages, from which an operator can see what it has done. Entries have
- * increasing positions, and an append clears the oldest (`docs/decisions/0028-administration.md`).
+ * The history of a server: its latest handled messages, from which an operator can see what it has done
+ * (`docs/decisions/0028-administration.md`). Entries have increasing positions, and an append clears the oldest.
+ *
+ * The history is only a diagnostic aid, so it must not make transactions conflict that otherwise would not. That is why
+ * it has no counter of positions (2), and leaves some calls out (4).
  *
  * Owner: each transaction attempt owns the entries that it appends, and writes them just before its commit.
  *
- * 1. A server has entries only if its header (the row with its state's version) has `historyLength`. Every writer has a
- *    read conflict on the header, so no entry outlives the server, and a definition without a history needs no read to
- *    find that it must delete one.
- * 2. A writer continues after the last position of its snapshot, and clears positions that are `historyLength` or more
- *    before its own (`clearedCount`). It reads without a conflict. Transactions that commit concurrently, which
- *    requires that they leave the state and the queue unchanged, therefore share positions. Readers skip the surplus
- *    entries.
+ * 1. A server has entries only if its header (the row with its state's version) has `historyLength`. So if a definition
+ *    no longer keeps a history, the header shows whether there is one to delete. Every writer has a read conflict on
+ *    the header, so no entry outlives the server.
+ * 2. A writer reads the last position without a conflict, continues after it, and clears positions that are
+ *    `historyLength` or more before its own. Two transactions that change neither the state nor the queue can both
+ *    commit, and then use the same position. Their keys still differ, and readers skip the surplus entries.
  * 3. An entry contains no redacted part of its payload, and has a bounded size.
- * 4. Recording must not make a transaction that otherwise only reads conflict with the writers of the servers that it
- *    has called with `callTx`. Such a transaction therefore does not record those calls. If it records its own server's
- *    messages, it keeps only the read conflict on that server's header.
+ * 4. A transaction that only reads does not record its `callTx` calls. That write would make it conflict with the
+ *    writers of the servers that it has called. If it records its own server's messages, it keeps only the read
+ *    conflict on that server's header.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -113,8 +115,8 @@ const rangeFrom = (keys: ServerKeys, position: number): Tuple.KeyRange =>
   History.of(keys).bounds({ from: [position], before: [2 ** 52] })
 
 /**
- * Predicts each server's next position. `next` follows this process's last append, and `hits` counts the correct
- * predictions in a row. `epoch` changes when the store may have lost commits, which voids the prediction.
+ * Each server's probable next position, with which an append can skip a read. `next` follows this process's last
+ * append, and `hits` counts the correct predictions in a row. `epoch` changes when the store may have lost commits.
  */
 const predictions = new WeakMap<ServerKeys, { next: number; hits: number; epoch: number }>()
 
@@ -125,7 +127,7 @@ const readPosition = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   const positions = tx.getOrCreateLocal(POSITIONS, () => new Map<string, number>())
   const known = positions.get(keys.prefixString)
   if (known !== undefined) return Effect.succeed(known)
-  // A transaction that has speculated has assumed the results of its reads, which are validated later. It then also
+  // To _speculate_ is to assume the result of a read, and validate it later. A transaction that already does so also
   // assumes that there is no entry from the predicted position on, which saves a round trip.
   const prediction = predictions.get(keys)
   const isPredictable = prediction?.epoch === tx.epoch && prediction.hits >= MIN_HIT_STREAK
@@ -170,12 +172,12 @@ const clearedCount = (position: number, next: number): number => {
 
 // Writing is put off until the transaction's other buffered writes are applied, so that `hasWrites` includes them.
 const pendingAppends = commitBuffer<Append>("history", (tx, appends) => {
-  tx.beforeCommit.push(() => write(tx, appends))
+  tx.beforeCommit.push(() => writeAppends(tx, appends))
 })
 
-const write = (tx: Attempt, all: ReadonlyArray<Append>): void => {
-  // `earlier` is a transaction that commits together with this one. Its writes make this one's read conflicts
-  // necessary.
+const writeAppends = (tx: Attempt, all: ReadonlyArray<Append>): void => {
+  // Invariant 4. `tx.earlier` is another transaction that shares this one's commit. That commit writes, so this
+  // transaction needs its read conflicts anyway.
   const isReadOnly = !tx.hasWrites && tx.hasTransactionalCalls && tx.earlier === undefined
   const appends = isReadOnly ? all.filter(({ entries }) => entries[0]!.isCallTx !== true) : all
   if (isReadOnly && appends.length > 0) tx.keepReadConflict(appends[0]!.keys.header)
@@ -185,8 +187,10 @@ const write = (tx: Attempt, all: ReadonlyArray<Append>): void => {
     const entries = group.flatMap(({ entries }) => entries).slice(-length)
     const next = position + entries.length
     const history = History.of(keys)
-    const first = group.some(({ isResized }) => isResized) ? 0 : next - length - clearedCount(position, next)
-    if (next > length) tx.clearRange(first > 0 ? history.pack([first]) : history.prefix, history.pack([next - length]))
+    const clearFrom = group.some(({ isResized }) => isResized) ? 0 : next - length - clearedCount(position, next)
+    if (next > length) {
+      tx.clearRange(clearFrom > 0 ? history.pack([clearFrom]) : history.prefix, history.pack([next - length]))
+    }
     entries.forEach((entry, index) => {
       const { isTruncated, value: payload } = renderValue(entry.payload, entry.mask, PAYLOAD_LIMITS)
       history.set(tx, [position + index, ...suffix], { ...entry, payload, isTruncated })

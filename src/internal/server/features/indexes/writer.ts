@@ -1,30 +1,31 @@
 /**
- * Keeps one server's index entries in step with its state. Every transaction that stores a state uses it, and so does
- * the backfill, which indexes existing servers in the background. `storage.ts` has the invariants of the stored rows.
+ * Keeps one server's index entries in step with its state, and enforces unique indexes. An index computes keys, such as
+ * an email, from a state, and stores an entry for each key and server. Every transaction that stores a state uses this
+ * writer, and so does the _backfill_, which indexes existing servers in the background.
  *
- * An index computes keys, such as an email, from a state, and stores an entry for each key and server. A server is
- * *indexed*, or covered, if its header (the row with its state's version) lists the index. Only then are its entries
- * known to be current. The catalog is the stored list of the indexes that any application version has registered.
+ * If two servers take the same email at once, both find no entry for it. Each has a read conflict on that key's
+ * entries, so only one commits, and the retry of the other is a `UniqueViolation`.
  *
- * The writer also enforces unique indexes. If two servers take the same email at once, both find no entry for it. Each
- * has a read conflict on that key's entries, so only one commits, and the retry of the other is a `UniqueViolation`.
- * Duplicates can still come from code without the index. Each entry therefore has a rank: 0 for a key that was checked
- * or is older than the index, and otherwise a number that grows with the time of the write. The server with the lowest
- * rank owns the key.
+ * Most of the file deals with deploys, in which code without an index also stores states:
+ *
+ * - Entries can be out of date. A server counts as _indexed_ only while its header (the row with its state's version)
+ *   lists the index.
+ * - Two servers can have the same unique key. It belongs to the one whose entry has the lower _rank_. The rank is 0 for
+ *   a key that was checked or is older than the index, and otherwise grows with the time of the write.
  *
  * Owner: one transaction attempt that has a read conflict on the server's header, unless it is the backfill's. The
  * owner stores `indexes` in any header that it writes.
  *
  * 1. An update does all its checks before it writes an entry, so a rejected state leaves no entry behind.
  * 2. An update of an indexed server that changes no key reads and writes nothing.
- * 3. A server that was not indexed may keep a duplicate or an invalid key that it already had. A new index therefore
- *    rejects no message that has nothing to do with it. Any other unique key is an insertion, which is checked against all
- *    servers, whether or not the index covers them.
- * 4. A server is marked for each registered index that this application version lacks, which asks a host that has it to
- *    index the server. The server's old entries in that index remain as its last known keys.
- * 5. Two insertions in one version of an index conflict on the entries of their key. Insertions in two versions can compute
- *    different keys from the same value, so they always conflict. An insertion needs no other conflict with the servers
- *    that it reads: a concurrent writer that inserts no unique key would have succeeded after it too.
+ * 3. A server that was not indexed may keep a duplicate or an invalid key that it already had, so a new index rejects
+ *    no message that has nothing to do with it. Any other unique key that a server gains is an _insertion_, and is
+ *    checked against all servers, even those that are not indexed.
+ * 4. If the stored catalog of indexes has one that this application version lacks, the writer _marks_ the server. The
+ *    mark asks a host that has the index to index the server. Its old entries remain as its last known keys.
+ * 5. Two insertions of one key conflict on that key's entries. Two versions of an index can compute different keys from
+ *    the same value, so insertions in different versions always conflict. An insertion needs no other conflict with the
+ *    servers that it reads: a concurrent writer that inserts no unique key would have succeeded after it too.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -64,7 +65,8 @@ interface Plan {
   readonly displaced?: ReadonlyArray<Tuple.Tuple>
 }
 
-const isCovered = ({ error, problem }: Plan): boolean => error === undefined && problem?.kind !== "invalidKeys"
+const leavesServerIndexed = ({ error, problem }: Plan): boolean =>
+  error === undefined && problem?.kind !== "invalidKeys"
 
 export class IndexWriter {
   /** The header's `indexes`. The array is replaced whenever it changes. */
@@ -113,16 +115,17 @@ export class IndexWriter {
   }
 
   /**
-   * Indexes the stored state for the registered indexes that do not cover it, and examines it again for the index `id`.
-   * The state is unchanged, so all other indexes remain valid. Returns the problem with that index, if there is one.
+   * Indexes the stored state for the registered indexes that its header does not list, and examines it again for the
+   * index `id`. The state is unchanged, so all other indexes remain valid. Returns the problem with that index, if
+   * there is one.
    */
   backfill(catalog: Storage.Catalog, id: string): Effect.Effect<Storage.IndexProblem | undefined> {
     const missing = this.#server.definition.indexes.filter((index) =>
       index.id === id || (Storage.isActive(catalog, index.id) && !this.#isIndexed(index.id))
     )
     return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previous!, "backfill"))), (plans) => {
-      const covered = plans.filter(isCovered).map(({ index }) => index.id)
-      this.#write(plans, [...new Set([...this.indexes ?? [], ...covered])])
+      const nowIndexed = plans.filter(leavesServerIndexed).map(({ index }) => index.id)
+      this.#write(plans, [...new Set([...this.indexes ?? [], ...nowIndexed])])
       if (this.indexes !== this.#header.indexes) {
         writeHeader(this.#tx, this.#server.keys, { ...this.#header, indexes: this.indexes })
       }
@@ -136,7 +139,7 @@ export class IndexWriter {
     return Effect.flatMapEager(allReads(indexes.map((index) => this.#plan(index, next, "update"))), (plans) => {
       const error = plans.find((plan) => plan.error !== undefined)?.error
       if (error !== undefined) return Effect.succeed(error)
-      const indexed = plans.filter(isCovered).map(({ index }) => index.id)
+      const indexed = plans.filter(leavesServerIndexed).map(({ index }) => index.id)
       if (this.indexes !== undefined || plans.length + required.length > 0) this.#write(plans, indexed)
       this.isNew = false
       this.#previous = next
@@ -165,7 +168,7 @@ export class IndexWriter {
     return Effect.mapEager(this.#tx.readVersion, (version) => Number(version) + 1)
   }
 
-  /** Writes the plans. Afterwards the indexes `indexed` cover the server. */
+  /** Writes the plans. Afterwards the server is indexed for exactly the ids in `indexed`. */
   #write(plans: ReadonlyArray<Plan>, indexed: ReadonlyArray<string>): void {
     const tx = this.#tx
     const { definition, keys } = this.#server
@@ -227,8 +230,10 @@ export class IndexWriter {
     if (entriesMatchBefore && before?.size === keys.length && keys.every((key) => before.has(key))) {
       return Effect.succeed({ index })
     }
-    const known = written ?? (this.indexes === undefined ? NO_KEYS : undefined)
-    const read = known === undefined ? this.#readStored(index, before, computed.success) : Effect.succeed(known)
+    const knownEntries = written ?? (this.indexes === undefined ? NO_KEYS : undefined)
+    const read = knownEntries === undefined
+      ? this.#readStored(index, before, computed.success)
+      : Effect.succeed(knownEntries)
     return Effect.flatMapEager(read, (stored): Effect.Effect<Plan> => {
       const next = new Map(keys.map((key) => [key, stored.get(key) ?? 0]))
       const plan = { index, change: { stored, next } }
@@ -237,7 +242,7 @@ export class IndexWriter {
       const kept = isBackfill ? keys : keys.filter((key) => !isIndexed && !isNewKey(key))
       const inserted = isBackfill ? [] : keys.filter(isNewKey)
       for (const key of inserted) next.set(key, 0)
-      const checks = allReads([this.#checkInsertions(index, inserted), this.#rank(index, kept, stored, next)])
+      const checks = allReads([this.#checkInsertions(index, inserted), this.#rankKeptKeys(index, kept, stored, next)])
       return Effect.mapEager(checks, ([error, ranked]) => ({ ...plan, ...ranked, error }))
     })
   }
@@ -292,13 +297,14 @@ export class IndexWriter {
   }
 
   /** Sets in `next` the ranks of the keys that the server already had, and finds duplicates (`storage.ts`). */
-  #rank(
+  #rankKeptKeys(
     index: CompiledIndex,
     kept: ReadonlyArray<Storage.PackedKey>,
     stored: Storage.RankedKeys,
     next: Map<Storage.PackedKey, number>
   ): Effect.Effect<Pick<Plan, "problem" | "displaced"> | undefined> {
     return kept.length === 0 ? Effect.undefined : Effect.gen({ self: this }, function*() {
+      // A key that code without the index has stored gets the rank that this code has left in its mark.
       const marks = Storage.IndexMarks.of(this.#entries(index.id).layout)
       const mark = this.indexes && (yield* marks.get(this.#tx, [this.#server.keys.tuid], "snapshot"))
       const ranks = kept.map((key) => stored.get(key) ?? mark ?? 0)
@@ -309,14 +315,15 @@ export class IndexWriter {
       const text = `another server has the same key in the unique index "${index.name}"`
       return {
         problem: holder && { kind: "duplicate", text, holder },
-        displaced: found.flatMap(({ holder, later }, i) => holder || stored.has(kept[i]!) ? [] : later)
+        displaced: found.flatMap(({ holder, higherRanked }, i) => holder || stored.has(kept[i]!) ? [] : higherRanked)
       }
     })
   }
 
   /**
-   * Returns another server that has an entry for a key with at most `rank`, and still has the key or may have it. If
-   * there is none, `later` has all servers with a higher rank. The read conflict excludes a concurrent insertion of the key.
+   * Returns the `holder` of a key: another server whose entry has at most `rank`, and that still has the key or may
+   * have it. If there is none, `higherRanked` has all other servers with the key. The read conflict excludes a
+   * concurrent insertion of the key.
    */
   #findHolder(index: CompiledIndex, key: Storage.PackedKey, rank: number) {
     return Effect.gen({ self: this }, function*() {
@@ -324,7 +331,7 @@ export class IndexWriter {
       const { definition, keys } = this.#server
       const entries = this.#entries(index.id)
       const reader = new IndexReader(tx, definition, index, keys.tuid)
-      const later: Array<Tuple.Tuple> = []
+      const higherRanked: Array<Tuple.Tuple> = []
       const range = Ranges.subtree(entries.entriesOf(key))
       const { end } = range
       let { begin } = range
@@ -335,10 +342,10 @@ export class IndexWriter {
           // A server that this attempt creates has its entries before it has a header.
           const server = tx.hasSet(rawKey) ? "indexed" : yield* reader.readServer(tuid)
           if (server !== "indexed" && !server?.keys.has(key)) continue
-          if (value <= rank) return { holder: tuid, isTie: value === rank, later }
-          later.push(tuid)
+          if (value <= rank) return { holder: tuid, isTie: value === rank, higherRanked }
+          higherRanked.push(tuid)
         }
-        if (rows.length < HOLDER_PAGE_SIZE) return { holder: undefined, isTie: false, later }
+        if (rows.length < HOLDER_PAGE_SIZE) return { holder: undefined, isTie: false, higherRanked }
         begin = Bytes.keyAfter(rows.at(-1)!.rawKey)
       }
     })

@@ -1,7 +1,10 @@
 /**
- * Durable actions run as jobs, which gives them leases and retries. This file makes one job type per tag, with the
- * options that the action declares. A version of the application that does not declare a tag leaves its jobs to a
- * version that does.
+ * Makes a job type for each durable action of a definition, so that actions get the leases and retries of jobs. With
+ * one type per action's tag, a version of the application that does not declare a tag leaves its jobs to a version that
+ * does.
+ *
+ * A server's durable actions run one at a time. They wait in its _outbox_, and only the first is a job. When that job
+ * ends, `advanceOutbox` turns the next action into a job.
  */
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
@@ -42,17 +45,18 @@ const NO_TUID = { field: "", problem: "the stored action does not identify its s
 const NO_SUCCESS = { field: "", problem: "its continuation needs a value, but this version declares no success" }
 
 /**
- * The data is `[tuid, payload]`, followed by `true` if the continuation (the `onEnd` cast to the server) needs the
- * handler's value. A version of the application that cannot supply the value then leaves the action to one that can.
+ * The data is `[tuid, payload]`. It is followed by `true` if the handler's value is needed for the continuation, the
+ * `onEnd` cast that tells the server of the action's end. A version of the application that cannot supply the value
+ * then fails to decode the data, and so leaves the action to one that can.
  */
 const dataCodec = (definition: Definition, { durable, payload }: Action): Codec => {
   const codec = payload && getCodec(payload)
-  const suffix = durable!.success !== undefined && durable!.onEnd !== undefined ? [true] : []
+  const needsValueFlag = durable!.success !== undefined && durable!.onEnd !== undefined ? [true] : []
   return {
     encode: (value) => {
       const { payload, tuid } = value as DurableActionData
       const encoded = codec === undefined ? Result.succeed(null) : codec.encode(payload)
-      return Result.map(encoded, (encodedPayload) => [...encodeActionData(tuid, encodedPayload), ...suffix])
+      return Result.map(encoded, (encodedPayload) => [...encodeActionData(tuid, encodedPayload), ...needsValueFlag])
     },
     decode: (data) => {
       const tuid = decodeActionTuid(data)
@@ -80,8 +84,10 @@ const makeActionJobModel = (definition: Definition, action: Action): Jobs.JobTyp
   }),
   codec: dataCodec(definition, action),
   resultCodec: action.durable!.success && resultCodec(getCodec(action.durable!.success)),
+  // Of the three parts of the data, only the payload can have secrets that tools must hide.
   mask: () => tuple(ANY, getMask(action.payload), ANY),
   onEnded: advanceOutbox(definition.name, action.tag),
+  // Lets the worker prefetch what `onEnded` reads.
   readsOfEnd: (tx, { tuid }: DurableActionData) => readsOfAdvance(tx, definition.name, tuid),
   describeOrigin: ({ data }) => ({
     server: definition.name,

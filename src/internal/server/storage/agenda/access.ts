@@ -1,21 +1,13 @@
 /**
- * Gives a transaction access to a server's _agenda_: its timers, and its _alarms_, which are the times at which the server
- * next needs attention. An agenda has one of two forms:
+ * Loads a server's _agenda_ into a transaction, with the read conflict that makes a change of it safe. The agenda holds
+ * the server's timers, and the times at which the server must next be woken (its alarms).
  *
- * - A _packed_ agenda is one row, so a call reads and writes few keys.
- * - In a _split_ agenda, that row keeps only the alarms, and each timer has rows of its own. Transactions that change
- *   different timers then do not conflict.
+ * An agenda is either _packed_ into one row, so that a call touches few keys, or _split_, with rows for each timer, so
+ * that changes of different timers do not conflict. Its form can change at any time. A transaction must not write a
+ * timer's own rows just after another has packed the agenda, because no reader would look for that timer.
  *
- * To _read_ an agenda causes no conflict. To _open_ it adds the read conflict that a change needs. For a packed agenda, that
- * conflict is on its row. For a split agenda it is on the _fence_, a key without a value that is cleared whenever the
- * agenda is packed or deleted. Without that conflict, a transaction could write a timer's own rows just after the agenda
- * was packed, and no reader would look for that timer.
- *
- * Opening also counts the transaction among the server's writers. If it keeps conflicting with them, it can then reserve a
- * turn, so that a busy server does not starve it.
- *
- * A _caller-managed_ transaction is one that the application commits itself, in its own SQL transaction. It cannot wait
- * for a turn. It also cannot use the fence, because its reads are validated by comparing values.
+ * A writer of a packed agenda therefore conflicts on its one row. A writer of a split agenda conflicts on `fenceKey`, a
+ * key without a value that is cleared whenever the agenda is packed or deleted.
  */
 import * as Effect from "effect/Effect"
 import { formatTuid } from "../../../base/diagnostics/formatTuid.ts"
@@ -44,15 +36,17 @@ export const readAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda>
   })
 }
 
-/** Reads an agenda in order to change it, or to depend on it. */
+/** Reads an agenda with a read conflict, in order to change it or to depend on it. */
 export const openAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda> =>
-  Effect.flatMapEager(readAgenda(tx, keys), open)
+  Effect.flatMapEager(readAgenda(tx, keys), protectFromChanges)
 
-/** Like `openAgenda`, for an agenda that has been read. */
-const open = (agenda: Agenda): Effect.Effect<Agenda> => {
+/** Adds the read conflict to an agenda that has been read. */
+const protectFromChanges = (agenda: Agenda): Effect.Effect<Agenda> => {
   const { keys, row, tx } = agenda
+  // If the transaction keeps conflicting with the server's other writers, this lets it reserve a turn among them.
   tx.contendFor(keys, "write")
-  // A look-ahead is a trial run without real reads, in which every agenda seems to be missing.
+  // Tells the next transaction which rows to prefetch. A look-ahead is a trial run without real reads, in which every
+  // agenda seems to be missing.
   if (!tx.isLookAhead) keys.wasSplit = row.isSplit
   if (row === DAMAGED) {
     agenda.split()
@@ -61,23 +55,28 @@ const open = (agenda: Agenda): Effect.Effect<Agenda> => {
       "`effect-dgen tenants check` to find other damage"
     return Effect.as(logWarning(warning), agenda)
   }
-  // A caller-managed transaction is validated by comparing values, and the fence has none.
+  // A caller-managed transaction is part of the application's own SQL transaction. Its reads are validated by comparing
+  // values, and the fence has none.
   if (row.isSplit && !tx.isCallerManaged) tx.addReadConflict(Bytes.singleKeyRange(fenceKey(keys)))
   else agenda.addReadConflict()
-  // A busy server would change the packed row before each of the application's commits, so the agenda is then split.
+  // It cannot reserve a turn either, so a busy server could change the packed row before each of its commits. If the
+  // row does change first, the agenda is split in the background, so that the application's retry succeeds.
   if (tx.isCallerManaged && !row.isSplit && agenda.stored !== undefined) splitIfOvertaken(agenda)
   return Effect.succeed(agenda)
 }
 
 /**
- * Like `open`, for a change of one timer. If that timer exists in a split agenda, a caller-managed transaction uses the
- * timer's own row in place of the fence, because packing and deleting the agenda clear that row too. The transaction then
- * does not depend on the agenda's row, which changes whenever an alarm does.
+ * Adds the read conflict for a change of one timer. If that timer exists in a split agenda, a caller-managed
+ * transaction uses the timer's own row in place of the fence, because packing and deleting the agenda clear that row
+ * too. The transaction then does not depend on the agenda's row, which changes whenever an alarm does.
  */
 export const openForTimer = (agenda: Agenda, id: string): Effect.Effect<Agenda> =>
   agenda.tx.isCallerManaged && agenda.isSplit && agenda.row !== DAMAGED
-    ? Effect.flatMap(agenda.findTimer(id), (record) => record === undefined ? open(agenda) : Effect.succeed(agenda))
-    : open(agenda)
+    ? Effect.flatMap(
+      agenda.findTimer(id),
+      (record) => record === undefined ? protectFromChanges(agenda) : Effect.succeed(agenda)
+    )
+    : protectFromChanges(agenda)
 
 /** Ensures that the alarm at which a server removes its expired data is due no later than `dueMillis`. */
 export const ensureExpiryDueBy = (tx: Attempt, keys: AgendaKeys, dueMillis: number): Effect.Effect<void> =>
@@ -91,6 +90,6 @@ export const clearUnusedAgenda = Effect.fnUntraced(function*(tx: Attempt, keys: 
   if ((yield* tx.get(keys.header, "snapshot")) !== undefined) return
   const agenda = yield* readAgenda(tx, keys)
   if (!agenda.isSplit) return
-  yield* open(agenda)
+  yield* protectFromChanges(agenda)
   yield* agenda.packIfUnused()
 })
