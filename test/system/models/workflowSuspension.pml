@@ -201,7 +201,7 @@ attempt:
   atomic {
     if :: c.state == SENT -> apply() :: else -> free(me); slot = 0; goto attempt fi
 reply:
-    /* `workflows/run/history.ts` (#receive) */
+    /* `workflows/run/history.ts` (#applyInbox) */
     staged = staged & ~(c.writes | latestWrites) | c.news | (c.kind == DECLINE -> DECLINED : 0)
     kind = c.kind; known = known | c.found; sawInterrupt = c.sawInterrupt; sawDeadline = c.sawDeadline
 #ifdef WITHOUT_READ_AT_DEADLINE

@@ -31,7 +31,7 @@ import type { Connection, Row, Statement } from "./connections/connection.ts"
 import { isMissingObject, unavailable } from "./errors.ts"
 import { VersionCache } from "./reads/versionCache.ts"
 import type { PostgresSettings } from "./settings.ts"
-import { IS_FENCED_SQL } from "./sql/incarnationFunctions.ts"
+import { IS_SET_READ_ONLY_SQL } from "./sql/incarnationFunctions.ts"
 import * as Literals from "./sql/literals.ts"
 
 const foreignDatabase = (problem: string): BackendError =>
@@ -98,7 +98,7 @@ export class IncarnationTracker {
     const rows: Array<Row> = []
     const failure = await connection.execute([
       { text: "BEGIN ISOLATION LEVEL READ COMMITTED", values: [] },
-      { text: `SELECT pg_is_in_recovery() OR ${IS_FENCED_SQL}`, values: [] },
+      { text: `SELECT pg_is_in_recovery() OR ${IS_SET_READ_ONLY_SQL}`, values: [] },
       { text: "SET TRANSACTION READ WRITE", values: [] },
       { text: `SELECT format, store FROM ${s}.meta`, values: [] },
       {

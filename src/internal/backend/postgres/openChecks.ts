@@ -12,7 +12,7 @@ import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connections/connection.ts"
 import { rejectOption } from "./errors.ts"
 import type { PostgresSettings } from "./settings.ts"
-import { IS_FENCED_SQL } from "./sql/incarnationFunctions.ts"
+import { IS_SET_READ_ONLY_SQL } from "./sql/incarnationFunctions.ts"
 import * as Literals from "./sql/literals.ts"
 import {
   creationScript,
@@ -28,7 +28,7 @@ const MIN_SERVER_VERSION = 140_000
 
 /** Refuses a standby, and a server that is configured as read-only. */
 export const requirePrimary = async (connection: Connection): Promise<void> => {
-  const [row] = await connection.query(`SELECT pg_is_in_recovery(), ${IS_FENCED_SQL}`)
+  const [row] = await connection.query(`SELECT pg_is_in_recovery(), ${IS_SET_READ_ONLY_SQL}`)
   const [isStandby, isFenced] = row!
   if (isStandby !== "t" && isFenced !== "t") return
   const problem = isStandby === "t" ? "the server is a read-only standby" : "default_transaction_read_only is on"

@@ -1,10 +1,10 @@
 /**
- * A scheduler that counts its pending tasks, can limit how many more tasks run, and can park all of its fibers. A
- * fiber that yields is always resumed by a task of its scheduler. A suspended fiber without a pending task is therefore
- * waiting for an external event.
+ * The scheduler of transaction bodies and handlers, which must not wait for anything but the store. It reveals one that
+ * does, for example with a `fetch`, by counting its tasks. A fiber that only yields is always resumed by a task of its
+ * scheduler, so a suspended fiber without a pending task is waiting for an external event.
  *
- * Transaction bodies and handlers run on it. The count reveals one that waits for something other than the store, and
- * parking lets a `callTx` run while no other fiber of its transaction writes.
+ * It can also _park_, which means pause, all of its fibers. That lets a `callTx` run while no other fiber of its
+ * transaction writes.
  *
  * 1. While the scheduler is parked, each of its fibers yields before its next operation, and its task is held back.
  * 2. An interruption of `root` unparks them, so that parking never delays an interruption from outside.
@@ -22,16 +22,22 @@ export class CountingScheduler implements Scheduler.Scheduler {
     recognizeCopies(this, "CountingScheduler")
   }
 
-  /** Number of tasks that have not run yet. Being parked counts as one. */
+  /**
+   * Number of tasks that have not run yet. Being parked counts as one, so that it does not look like an external wait.
+   */
   pending = 0
-  /** Number of tasks that may still run. Later ones are dropped, so their fibers do not continue. */
+  /**
+   * Number of tasks that may still run. Later ones are dropped, so their fibers do not continue. This bounds the
+   * finalizers of a handler that is aborted.
+   */
   taskBudget = Infinity
+  /** Called after each task, so that the owner can check whether its fiber now waits for an external event. */
   onTask: (() => void) | undefined
   /** The fiber from which all other fibers of this scheduler descend. */
   root: AnyFiber | undefined
   readonly inner: Scheduler.Scheduler
   #isParked = false
-  #held: LinkedList<() => void> | undefined
+  #parkedTasks: LinkedList<() => void> | undefined
 
   constructor(inner: Scheduler.Scheduler) {
     this.inner = inner
@@ -58,8 +64,8 @@ export class CountingScheduler implements Scheduler.Scheduler {
         this.pending++
         inner.scheduleTask(() => {
           if (!this.#isParked) return this.#run(task)
-          this.#held ??= new LinkedList()
-          this.#held.append(task)
+          this.#parkedTasks ??= new LinkedList()
+          this.#parkedTasks.append(task)
         }, priority)
       }
     }
@@ -75,10 +81,10 @@ export class CountingScheduler implements Scheduler.Scheduler {
     if (!this.#isParked) return
     this.#isParked = false
     this.pending--
-    if (this.#held === undefined && this.onTask === undefined) return
+    if (this.#parkedTasks === undefined && this.onTask === undefined) return
     this.makeDispatcher().scheduleTask(() => {
-      while (!this.#isParked && this.#held?.first !== undefined) this.#run(this.#held.shift()!)
-      if (this.#held?.first === undefined) this.#held = undefined
+      while (!this.#isParked && this.#parkedTasks?.first !== undefined) this.#run(this.#parkedTasks.shift()!)
+      if (this.#parkedTasks?.first === undefined) this.#parkedTasks = undefined
     }, 0)
   }
 

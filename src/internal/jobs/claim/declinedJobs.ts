@@ -1,7 +1,7 @@
 /**
- * Remembers the due jobs that only another version of the application can run, so that the claims of this process
- * _leave_ them in the queue for a while. Either their data cannot be decoded here, or their handler has _declined_
- * them, as a workflow does whose code does not fit an execution's history.
+ * Makes the workers of this process skip, for a while, the due jobs that only another version of the application can
+ * run. Either the job's data cannot be decoded here, or its handler has _declined_ it, as a workflow does whose code
+ * does not fit an execution's history. A skipped job stays due, so that a worker of the other version can claim it.
  *
  * Postponing such a job is not enough. During a deploy, an old worker finds it and postpones it. When it is due again,
  * the old worker is again the first to find it, and so a new worker may never get it.
@@ -9,11 +9,11 @@
  * Owner: the job type runtime, with one set of jobs per definition (`model`). All times are wall-clock times, like due
  * times.
  *
- * 1. A job is left for a limited time after it has become due. _Scans_, a worker's passes over the due jobs, skip it
- *    without reading its row.
+ * 1. A job is skipped for a limited time after it has become due. A _scan_, a worker's pass over the due jobs, does not
+ *    even read its row.
  * 2. The number of such jobs is limited, because each scan reads their queue entries. A job that another worker has
  *    since claimed does not count towards the limit. Beyond the limit, undecodable jobs are postponed to random times,
- *    so that each has a chance to be left when it is due again.
+ *    so that each has a chance to be skipped when it is due again.
  */
 import { memoize } from "effect/Function"
 import type * as Tuple from "../../../Tuple.ts"
@@ -23,11 +23,11 @@ import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import { MAX_UNDECODABLE_DELAY_MILLIS, undecodableDelayMillis } from "../storage/stateMachine.ts"
 
-/** Maximum number of jobs that are left at a time. */
-const MAX_LEFT = 1_000
+/** Maximum number of jobs that are skipped at a time. */
+const MAX_SKIPPED = 1_000
 
-/** Time for which a job is left after its handler has declined it, and each time that it is due again. */
-const HANDLER_LEAVE_MILLIS = 1_000
+/** Time for which a job is skipped after its handler has declined it, and each time that it is due again. */
+const DECLINED_SKIP_MILLIS = 1_000
 
 /** Limits on the number of jobs that handlers have declined, and on the time for which each is remembered. */
 const MAX_DECLINED = 10_000
@@ -55,58 +55,58 @@ export const declineJob = (model: JobTypeModel, id: Tuple.Element, nowMillis: nu
  * returned earlier, every new process would decline the job for the first time, and none would give it up.
  */
 export const awaitsDeclinedUntil = (model: JobTypeModel): number =>
-  Math.max(...declinedByHandler(model).values()) + 3 * HANDLER_LEAVE_MILLIS
+  Math.max(...declinedByHandler(model).values()) + 3 * DECLINED_SKIP_MILLIS
 
-/** The time until which each job is left, by the key of its queue entry. */
-const leftJobs = memoize((_runtime: JobTypeRuntime) => memoize((_model: JobTypeModel) => new Map<string, number>()))
+/** The time until which each job is skipped, by the key of its queue entry. */
+const skippedJobs = memoize((_runtime: JobTypeRuntime) => memoize((_model: JobTypeModel) => new Map<string, number>()))
 
-/** One scan's view of the jobs that are left. */
+/** One scan's view of the jobs that are skipped. */
 export class DeclinedJobs {
   readonly #model: JobTypeModel
   readonly #nowMillis: number
-  readonly #left: Map<string, number>
-  /** The keys in `#left` that this scan has found in the queue. */
-  readonly #found = new Set<string>()
+  readonly #skippedUntil: Map<string, number>
+  /** The keys in `#skippedUntil` that this scan has found in the queue. */
+  readonly #stillQueued = new Set<string>()
 
   constructor(runtime: JobTypeRuntime, model: JobTypeModel, nowMillis: number) {
     this.#model = model
     this.#nowMillis = nowMillis
-    this.#left = leftJobs(runtime)(model)
-    for (const [key, millis] of this.#left) if (this.#hasElapsed(millis)) this.#left.delete(key)
+    this.#skippedUntil = skippedJobs(runtime)(model)
+    for (const [key, millis] of this.#skippedUntil) if (this.#hasElapsed(millis)) this.#skippedUntil.delete(key)
   }
 
   get size(): number {
-    return this.#left.size
+    return this.#skippedUntil.size
   }
 
   get isFull(): boolean {
-    return this.#found.size >= MAX_LEFT
+    return this.#stillQueued.size >= MAX_SKIPPED
   }
 
-  /** The earliest time at which a job is no longer left. */
+  /** The earliest time at which a job is no longer skipped. */
   get nextMillis(): number {
-    return Math.min(...this.#left.values())
+    return Math.min(...this.#skippedUntil.values())
   }
 
-  /** Returns whether the job of a queue entry is left, and records that the entry still exists. */
+  /** Returns whether the job of a queue entry is skipped, and records that the entry still exists. */
   skips(pendingKey: Uint8Array): boolean {
-    if (this.#left.size === 0) return false
+    if (this.#skippedUntil.size === 0) return false
     const key = Bytes.toLatin1(pendingKey)
-    if (this.#left.has(key)) this.#found.add(key)
-    return this.#found.has(key)
+    if (this.#skippedUntil.has(key)) this.#stillQueued.add(key)
+    return this.#stillQueued.has(key)
   }
 
-  /** Leaves a job with undecodable data for its current postponement delay. Returns false if that time is over. */
-  leaveUndecodable(pendingKey: Uint8Array, { scheduledAt, undecodableSince }: StoredJobRow): boolean {
+  /** Skips a job with undecodable data for its current postponement delay. Returns false if that time is over. */
+  skipIfUndecodable(pendingKey: Uint8Array, { scheduledAt, undecodableSince }: StoredJobRow): boolean {
     return undecodableSince !== undefined &&
-      this.#leave(pendingKey, scheduledAt + undecodableDelayMillis(this.#model, scheduledAt - undecodableSince))
+      this.#startSkipping(pendingKey, scheduledAt + undecodableDelayMillis(this.#model, scheduledAt - undecodableSince))
   }
 
-  /** Leaves a job if its handler has declined it. Returns false if the job may be claimed. */
-  leaveDeclined(pendingKey: Uint8Array, id: Tuple.Element, { scheduledAt }: StoredJobRow): boolean {
+  /** Skips a job if its handler has declined it. Returns false if the job may be claimed. */
+  skipIfDeclined(pendingKey: Uint8Array, id: Tuple.Element, { scheduledAt }: StoredJobRow): boolean {
     const declined = declinedByHandler(this.#model)
     const millis = declined.size === 0 ? undefined : declined.get(elementToMapKey(id))
-    return millis !== undefined && this.#leave(pendingKey, Math.max(millis, scheduledAt) + HANDLER_LEAVE_MILLIS)
+    return millis !== undefined && this.#startSkipping(pendingKey, Math.max(millis, scheduledAt) + DECLINED_SKIP_MILLIS)
   }
 
   /** A time that a change of the clock has moved too far into the future counts as elapsed. */
@@ -114,12 +114,12 @@ export class DeclinedJobs {
     return millis <= this.#nowMillis || millis > this.#nowMillis + MAX_UNDECODABLE_DELAY_MILLIS
   }
 
-  #leave(pendingKey: Uint8Array, untilMillis: number): boolean {
+  #startSkipping(pendingKey: Uint8Array, untilMillis: number): boolean {
     if (this.#hasElapsed(untilMillis) || this.isFull) return false
-    if (this.#left.size >= MAX_LEFT) {
-      for (const key of this.#left.keys()) if (!this.#found.has(key)) this.#left.delete(key)
+    if (this.#skippedUntil.size >= MAX_SKIPPED) {
+      for (const key of this.#skippedUntil.keys()) if (!this.#stillQueued.has(key)) this.#skippedUntil.delete(key)
     }
-    this.#left.set(Bytes.toLatin1(pendingKey), untilMillis)
+    this.#skippedUntil.set(Bytes.toLatin1(pendingKey), untilMillis)
     return this.skips(pendingKey)
   }
 }

@@ -287,7 +287,7 @@ export class Scan {
     }
     // A caller with a future `maxScheduledTime` must still respect the delay of an undecodable job.
     if (row.undecodableSince !== undefined && row.scheduledAt > tx.timeMillis) return "left"
-    if (this.#declined.leaveDeclined(key, id, row)) return countUnclaimed("left")
+    if (this.#declined.skipIfDeclined(key, id, row)) return countUnclaimed("left")
     if (this.#claimed.length >= limit - prefetched && isLastAttempt(model, row)) {
       this.needsFreeHandler = true
       return "left"
@@ -310,7 +310,7 @@ export class Scan {
       this.#claimed.push({ job, row: started, isRoundRobin: choice.isRoundRobin })
       return "claimed"
     }
-    if (this.#declined.leaveUndecodable(key, row)) return countUnclaimed("left")
+    if (this.#declined.skipIfUndecodable(key, row)) return countUnclaimed("left")
     const { message } = decoded.failure
     const advice = "The job is postponed in case another version of the application can decode it"
     yield* runtime.warnUnreadable(id, `${message}. ${advice}`)

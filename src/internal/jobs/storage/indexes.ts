@@ -1,13 +1,14 @@
 /**
- * Loads job rows and keeps the indexes consistent with them. Index entries are derived from the row alone, and only
- * `writeJob` creates them.
+ * Loads and writes the rows of jobs, and keeps their indexes consistent with them. Workers and the cleanup find jobs
+ * only through these indexes, so a pending job without an entry would never run. An entry is derived from the row alone
+ * (`indexKey`), and only `writeJob` creates it:
  *
- * A _claim_ is the transaction in which a worker takes due jobs. A _run_ lasts from then until the job stops running. A
- * _watch key_ is a store key that is written only to wake those who wait on it.
+ * - `Immediate`: the pending jobs that were due at once, sorted by `order`, a version of the store, and not by a clock.
+ * - `Scheduled`: the pending jobs that were given a due time, in that order. With `Immediate`, it forms the queue.
+ * - `Waiting`: the pending jobs that wait for their parents to end.
+ * - `Ended`: the finished and the dead jobs.
  *
- * A queue spans two tables. `Immediate` has the jobs that were due at once, sorted by their `order`, a version of the
- * store. `Scheduled` has the others, sorted by due time. Both first group the jobs by _level_: a priority within a
- * _lane_, such as that of new or of retried jobs.
+ * Both tables of the queue first group their jobs by concurrency key, by lane (such as new or retried) and by priority.
  *
  * 1. A pending job is in exactly one index: the queue of its concurrency key, which claims find through `readyKeys.ts`,
  *    the queue of the jobs without a key, or the jobs that wait for parents (`dependents.ts`). A running job has a
@@ -16,13 +17,13 @@
  *    `ended` index.
  * 2. Every write by a lease owner first reads the row and compares the fencing token. An owner that has lost
  *    the lease writes nothing.
- * 3. Whatever can end a run uses `writeJobAndResumeKey`. Claims _hold_ a concurrency key that is at its limit, and no
- *    longer visit it, so its other jobs would otherwise keep waiting.
+ * 3. Whatever can take a job out of the state `running` uses `writeJobAndResumeKey`. Claims no longer visit a
+ *    concurrency key that is at its limit until it is resumed, so its other jobs would otherwise keep waiting.
  * 4. An index entry is an orphan if its job row is missing or implies a different entry. The transaction that finds an
  *    orphan clears it and updates the counters as if a job had left the entry's state. Orphans result only from damaged
  *    rows and their removal.
- * 5. The "pending" watch key is notified when a job enters the queue. "changed" is notified
- *    when a job's state or data changes. "revoked" is notified when a lease is revoked.
+ * 5. Three keys exist only to wake the processes that watch them. "pending" is notified when a job enters the queue,
+ *    "changed" when a job's state or data changes, and "revoked" when a lease is revoked.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -190,9 +191,9 @@ const addToIndex = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): v
   countDelay(jobScope, row, 1)
   if (!isQueued(row)) return
   if (isPlaceholder(row.order)) {
-    const level = Immediate.of(keys).pack([...queueColumns(row.concurrencyKey), ...levelColumns(row)])
-    // The commit replaces the placeholder with its versionstamp, which lies after the level and a one-byte type code.
-    stampEntry(tx, entry, level.length + 1)
+    const levelPrefix = Immediate.of(keys).pack([...queueColumns(row.concurrencyKey), ...levelColumns(row)])
+    // The order is not known yet. The commit writes its versionstamp after this prefix and a one-byte type code.
+    stampEntry(tx, entry, levelPrefix.length + 1)
   }
   deferredWrites(tx).addPendingEntry(entry, keys.pendingWatchKey)
   ReadyKeys.recordAdd(jobScope, row)
@@ -319,7 +320,7 @@ export const writeJob = (
   if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
 }
 
-/** Calls `writeJob`. If that ends a run, also resumes the job's concurrency key if it was held until then. */
+/** Calls `writeJob`. If the job was running, also lets claims visit its concurrency key again (invariant 3). */
 export const writeJobAndResumeKey = (
   jobScope: JobScope,
   id: Tuple.Element,

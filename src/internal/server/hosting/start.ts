@@ -1,11 +1,14 @@
 /**
- * Implements `layerHost` and `layerInline`, which start the host or a guest of a definition in this process. A host
- * consumes the queues of its servers. A guest only handles its own process's calls inline, without the queue. Both
- * check the definition and register with the tenant layer, so that local calls can run inline. A host also starts the
- * definition's background work. A dry run, as `Deployment.check` makes, starts nothing.
+ * Starts what a process needs to run the hosted servers of a definition, and stops it when the scope closes.
  *
- * There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its whole
- * lifetime.
+ * - `startHost` implements `layerHost`. A host consumes the queues of its servers, and runs the definition's background
+ *   work. There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for
+ *   its whole lifetime.
+ * - `startGuest` implements `layerInline`. A _guest_ consumes no queue. It only runs its own process's calls inline,
+ *   which spares them the wait for a host.
+ *
+ * Both check the definition, and register a `CallDispatcher`, through which the calls of this process find the
+ * handlers. In the dry run of `Deployment.check`, they start nothing.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -48,6 +51,7 @@ const registerBehaviour = (behaviour: Behaviour, tenant: TenantRuntime) => {
   return registerName(tenant, ["behaviour", name], invalidOption(name, "behaviour", problem), [behaviour])
 }
 
+/** A `consumeK` above 1 asks for batches of queued messages, so calls then never run inline. */
 const dispatcherOf = (host: Host): CallDispatcher => ({
   role: "host",
   definition: host.definition,
@@ -83,14 +87,19 @@ export const startHost = Effect.fnUntraced(
     // The manifest is the stored description of the definition, for tools and guests.
     const storeManifest = withAttempt((tx) => publishManifest(tx, definition))
     const register = Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition)))
-    const parent = yield* forkTenantScope(tenant)
+    const hostScope = yield* forkTenantScope(tenant)
     // A role is an entry in the process registry that says what this process runs.
     const indexRoles = definition.indexes.map((index): Role => ["index", name, index.name, index.version])
     yield* Scope.provide(
-      withRoles(tenant, [["host", name], ...indexRoles], (store) => transact(tenant, Effect.andThen(register, store))),
-      parent
+      withRoles(
+        tenant,
+        [["host", name], ...indexRoles],
+        (storeRoles) => transact(tenant, Effect.andThen(register, storeRoles))
+      ),
+      hostScope
     )
-    yield* Scope.provide(limitCache(options.maxCacheBytes), parent)
+    yield* Scope.provide(limitCache(options.maxCacheBytes), hostScope)
+    // The host must learn when the tenant is paused.
     yield* tenant.gate.follow
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
@@ -99,23 +108,26 @@ export const startHost = Effect.fnUntraced(
       hosts.delete(name)
       removeDispatcher()
     }
-    yield* Scope.addFinalizer(parent, Effect.sync(unregister))
-    yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
-    yield* Scope.provide(addIdleCheck(tenant, checkHost(host), dueOfHost(host)), parent)
-    yield* Scope.provide(startBacklogSampler(host), parent)
-    yield* Scope.provide(reportDelay(host.delayMillis), parent)
+    yield* Scope.addFinalizer(hostScope, Effect.sync(unregister))
+    // After a restore or a failover, the manifest may be lost, and work that the host has handled may be back.
+    yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), hostScope)
+    // Report the host's unfinished work to `runUntilIdle`, and measure its backlog and its delay.
+    yield* Scope.provide(addIdleCheck(tenant, checkHost(host), dueOfHost(host)), hostScope)
+    yield* Scope.provide(startBacklogSampler(host), hostScope)
+    yield* Scope.provide(reportDelay(host.delayMillis), hostScope)
+    // Start the background work. The reconciler scans for servers whose work no notification would reveal.
     yield* startReconciler(tenant)
     ensureJobRetention(tenant)
     ensureRemovalGauge(tenant, serverRemovals)
-    yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
-    yield* Scope.provide(startBackfills(tenant, definition), parent)
+    yield* Scope.provide(startEventMaintenance(tenant, definition), hostScope)
+    yield* Scope.provide(startBackfills(tenant, definition), hostScope)
     // Stop the host and the outbox worker, which runs durable actions, concurrently, to share one grace period.
     yield* Effect.uninterruptibleMask((restore) =>
       Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
         const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
         // Finalizers run in reverse order. The shutdown is added last and therefore runs first, so that no new turn
         // starts once the scope begins to close.
-        return Effect.ensuring(restore(Scope.provide(host.open, parent)), addShutdown(parent, shutdown))
+        return Effect.ensuring(restore(Scope.provide(host.open, hostScope)), addShutdown(hostScope, shutdown))
       })
     )
     return host

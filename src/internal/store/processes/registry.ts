@@ -1,14 +1,16 @@
 /**
- * The process registry, which tells tools what each tenant layer runs and whether it is alive. No guarantee depends on
- * it (`docs/decisions/0028-administration.md`), but workflows consult it: an execution that one worker's code cannot
- * run is offered again only while the registry lists a worker that has not tried it.
+ * Stores what each process runs, so that tools can show it, and can warn of work that no live process runs. Each thing
+ * that a tenant layer runs, such as a host or a worker, is a _role_, and is stored as one key.
  *
- * A _role_ is one thing that a layer runs, such as a host or a worker, and is stored as one key. A _renewal_ is a
- * background transaction that brings the stored roles up to date.
+ * No guarantee depends on the registry (`docs/decisions/0028-administration.md`), but workflows consult it: an
+ * execution that one worker's code cannot run is due again only while the registry lists a worker that has not tried
+ * it.
  *
- * Owner: the tenant layer. Its first role attaches it to the _heartbeat_, the row that its process rewrites
- * periodically as a sign of life. The layer's _process record_ names the id of that row. `processHeartbeat.ts` deletes
- * the roles of closed and expired layers.
+ * A crashed process cannot delete its roles. So a layer also stores a _process record_, with the id of the heartbeat
+ * that its process rewrites periodically. `processHeartbeat.ts` deletes the roles of the layers that have closed, or
+ * whose heartbeat has expired. A _renewal_ is a background transaction that brings a layer's stored rows up to date.
+ *
+ * Owner: the tenant layer. Its first role attaches it to the heartbeat.
  *
  * 1. A role is written by the transaction that starts its component, so it costs no commit. That write needs no read,
  *    and each role has its own key, so components can start concurrently.
@@ -69,26 +71,27 @@ export const readWorkers = (tx: Attempt, type: Tuple.Element) => readWithRole(tx
 
 const EMPTY = new Uint8Array(0)
 
+/** The roles of one tenant layer, and what it knows of their stored copies. */
 class Registration implements HeartbeatUser {
   readonly #tenant: TenantRuntime
-  readonly #key: Uint8Array
+  readonly #layerPrefix: Uint8Array
   /** The roles by their keys as latin1 strings, with the number of components that have each. */
   readonly #roles = new Map<string, { count: number; isStored: boolean }>()
-  readonly #gate: PollGate
+  readonly #pollGate: PollGate
   /** The number of changes of the roles, and its value when all roles were last written. */
   #changes = 0
   #writtenChanges = 0
-  #writtenId = ""
-  #hasFailed = false
+  #writtenHeartbeatId = ""
+  #hasRenewalFailed = false
 
   constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
-    this.#gate = new PollGate(tenant)
-    this.#key = Tuple.pack([tenant.instance], registryPrefix(tenant.prefix))
+    this.#pollGate = new PollGate(tenant)
+    this.#layerPrefix = Tuple.pack([tenant.instance], registryPrefix(tenant.prefix))
   }
 
   has(role: Role): boolean {
-    return (this.#roles.get(Bytes.toLatin1(Tuple.pack(role, this.#key)))?.count ?? 0) > 0
+    return (this.#roles.get(Bytes.toLatin1(Tuple.pack(role, this.#layerPrefix)))?.count ?? 0) > 0
   }
 
   /** Adds a role until the scope closes, and returns the effect that stores it. */
@@ -96,8 +99,8 @@ class Registration implements HeartbeatUser {
     return Effect.uninterruptible(Effect.gen({ self: this }, function*() {
       const { heartbeat } = this.#tenant
       const isFirst = !heartbeat.hasRoles
-      if (isFirst) yield* this.#start()
-      const key = Tuple.pack(role, this.#key)
+      if (isFirst) yield* this.#attachToHeartbeat()
+      const key = Tuple.pack(role, this.#layerPrefix)
       const id = Bytes.toLatin1(key)
       const state = getOrCreate(this.#roles, id, () => ({ count: 0, isStored: false }))
       state.count++
@@ -108,12 +111,12 @@ class Registration implements HeartbeatUser {
         tx.set(key, EMPTY)
         tx.onCommit.push(() => {
           state.isStored = true
-          this.#writtenId = heartbeatId
+          this.#writtenHeartbeatId = heartbeatId
         })
       }
-      const store = withAttempt((tx) => Effect.map(isFirst ? sweepRoles(tx) : Effect.void, () => write(tx)))
+      const storeRole = withAttempt((tx) => Effect.map(isFirst ? sweepRoles(tx) : Effect.void, () => write(tx)))
       // @effect-diagnostics-next-line returnEffectInGen:off
-      return state.isStored ? Effect.void : store
+      return state.isStored ? Effect.void : storeRole
     }))
   }
 
@@ -127,15 +130,17 @@ class Registration implements HeartbeatUser {
     this.#requestRenewal()
   }
 
+  /** The heartbeat has a new id, which the process record must name. */
   onNewId(): void {
     this.#requestRenewal()
   }
 
+  /** The periodic check. It skips an idle tenant, unless the last renewal has failed. */
   onRenewal(): void {
-    if (this.#hasFailed || this.#gate.tryPoll(RENEWAL_MILLIS)) this.#requestRenewal()
+    if (this.#hasRenewalFailed || this.#pollGate.tryPoll(RENEWAL_MILLIS)) this.#requestRenewal()
   }
 
-  #start(): Effect.Effect<unknown> {
+  #attachToHeartbeat(): Effect.Effect<unknown> {
     const { backend, context, heartbeat, recovery, scope } = this.#tenant
     heartbeat.hasRoles = true
     heartbeat.shared.attach(this, context)
@@ -156,10 +161,10 @@ class Registration implements HeartbeatUser {
     const renew = Effect.matchEffect(runTransaction(target, (tx) => this.#renew(tx), { isPoll: true }), {
       onSuccess: () =>
         Effect.sync(() => {
-          this.#hasFailed = false
+          this.#hasRenewalFailed = false
         }),
       onFailure: (error) => {
-        this.#hasFailed = true
+        this.#hasRenewalFailed = true
         return logDebug("failed to renew the process record", error)
       }
     })
@@ -178,7 +183,8 @@ class Registration implements HeartbeatUser {
     }
     const [first] = this.#roles.keys()
     if (first === undefined) {
-      // The read keeps the layer from committing, both while it is idle and after its tenant was removed.
+      // A layer without roles writes only if it has rows to delete. It must not commit while it is idle, or after its
+      // tenant was removed.
       const hasRows = Roles.in(tx.prefix, []).has(tx, [this.#tenant.instance])
       return Effect.map(hasRows, (has) => {
         if (has) this.#writeAll(tx)
@@ -186,7 +192,7 @@ class Registration implements HeartbeatUser {
     }
     return Effect.map(tx.get(Bytes.fromLatin1(first)), (stored) => {
       const { heartbeat } = this.#tenant
-      const isCurrent = this.#changes === this.#writtenChanges && this.#writtenId === heartbeat.shared.id
+      const isCurrent = this.#changes === this.#writtenChanges && this.#writtenHeartbeatId === heartbeat.shared.id
       const isStored = stored !== undefined && [...this.#roles.values()].every((role) => role.isStored)
       if (!isStored || !isCurrent) this.#writeAll(tx)
       tx.onCommit.push(() => heartbeat.sweepIfDue(tx.timeMillis))
@@ -197,8 +203,8 @@ class Registration implements HeartbeatUser {
     const changes = this.#changes
     const heartbeatId = this.#tenant.heartbeat.shared.id
     // The conflict keeps this from deleting a role that a concurrent transaction stores.
-    tx.addReadConflict({ begin: this.#key, end: Ranges.endOf(this.#key) })
-    tx.clearRange(this.#key, Ranges.endOf(this.#key))
+    tx.addReadConflict({ begin: this.#layerPrefix, end: Ranges.endOf(this.#layerPrefix) })
+    tx.clearRange(this.#layerPrefix, Ranges.endOf(this.#layerPrefix))
     if (this.#roles.size > 0) this.#tenant.heartbeat.write(tx)
     for (const [id, role] of this.#roles) {
       tx.set(Bytes.fromLatin1(id), EMPTY)
@@ -208,7 +214,7 @@ class Registration implements HeartbeatUser {
     }
     tx.onCommit.push(() => {
       this.#writtenChanges = changes
-      this.#writtenId = heartbeatId
+      this.#writtenHeartbeatId = heartbeatId
     })
   }
 }
@@ -229,8 +235,8 @@ export const withRoles = Effect.fnUntraced(function*<A, E, R>(
   start: Start<A, E, R>
 ) {
   const scope = yield* Scope.fork(yield* Scope.Scope)
-  const stores = Scope.provide(Effect.forEach(roles, (role) => registrationOf(tenant).add(role)), scope)
-  const started = Effect.flatMap(stores, (all) => start(Effect.all(all, { discard: true })))
+  const added = Scope.provide(Effect.forEach(roles, (role) => registrationOf(tenant).add(role)), scope)
+  const started = Effect.flatMap(added, (writes) => start(Effect.all(writes, { discard: true })))
   return yield* Effect.onExit(started, (exit) => exit._tag === "Failure" ? Scope.close(scope, exit) : Effect.void)
 })
 

@@ -1,14 +1,17 @@
 /**
- * The loop of background work that deletes or repairs stored rows (`docs/decisions/0037-loops-and-runtime.md`). A
- * feature supplies one _pass_: a function that does the work that is due, in bounded transactions, and says when more
- * will be due. The sweeper owns the retries, the batch size, the timer and the _poll_: a periodic pass that looks for
- * work that nothing has announced.
+ * The shared loop for background work that deletes or repairs stored rows, such as expired ones
+ * (`docs/decisions/0037-loops-and-runtime.md`). Such work must stay within the limits of a transaction, yield to calls,
+ * and not make processes conflict forever. The sweeper sees to that, so that no feature has to.
+ *
+ * A feature supplies one _pass_: a function that does the work that is due, in bounded transactions (batches), and
+ * returns when more will be due. With `pollMillis`, a pass also runs periodically, to look for work that nothing has
+ * announced. That is called a _poll_.
  *
  * Owner: the fiber that runs the sweeper. Every process may run the same one.
  *
  * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
- *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Polls are dormant under a
- *    `TestClock`, even in the middle of a scan, but a due time has its own timer.
+ *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Under a `TestClock`,
+ *    polls pause until the next write, even in the middle of a scan, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting sleeps, and so leaves the work to the process that it conflicts with.
  * 4. Passes and batches wait while the tenant is paused or the clock is wrong (`workGate.ts`).
@@ -100,8 +103,11 @@ export const makeRunBatch = (tenant: TenantRuntime, options: BatchOptions): RunB
   return batch
 }
 
-/** The gate can close while a batch waits for its turn, so the batch's transaction checks it again. */
-const whileGateIsOpen = ({ gate }: TenantRuntime, runBatch: RunBatch): RunBatch => {
+/**
+ * Makes batches wait for the tenant's `gate`, which closes while the tenant is paused or the clock is wrong. It can
+ * close while a batch waits for its turn, so the batch's transaction checks it again.
+ */
+const whileWorkIsAllowed = ({ gate }: TenantRuntime, runBatch: RunBatch): RunBatch => {
   const batch: RunBatch = (step) =>
     Effect.flatMap(
       gate.whenOpen(runBatch((tx, limit) => gate.isOpen ? Effect.asSome(step(tx, limit)) : Effect.succeedNone)),
@@ -114,43 +120,50 @@ const whileGateIsOpen = ({ gate }: TenantRuntime, runBatch: RunBatch): RunBatch 
 export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
   withWatchLoop(tenant, (loop) => {
     const { isCaughtUp, isJittered, minDelayMillis = 0, pollMillis, wakeKey } = sweeper
-    const batch = whileGateIsOpen(tenant, makeRunBatch(tenant, sweeper))
+    const batch = whileWorkIsAllowed(tenant, makeRunBatch(tenant, sweeper))
     let isNotified = false
-    let hasPassed = false
-    const gate = new PollGate(tenant)
-    let nextMillis = sweeper.firstPollMillis === undefined ? -Infinity : Infinity
+    let hasRunPass = false
+    const pollGate = new PollGate(tenant)
+    // The time at which known work is due. `-Infinity` means at once, and `Infinity` that none is known.
+    let nextDueMillis = sweeper.firstPollMillis === undefined ? -Infinity : Infinity
     // The interval is 0 until the first poll has been scheduled.
-    let intervalMillis = 0
-    const pass = Effect.gen(function*() {
+    let pollIntervalMillis = 0
+    const passIfNeeded = Effect.gen(function*() {
       const startMillis = yield* Clock.currentTimeMillis
       const isMidScan = isCaughtUp?.() === false
-      const isPoll = pollMillis !== undefined && startMillis < nextMillis && !isNotified
+      const isPoll = pollMillis !== undefined && startMillis < nextDueMillis && !isNotified
       if (isPoll) {
-        if (intervalMillis <= 0) return
-        const mayFindWork = isMidScan || gate.hasChanged
-        if (!mayFindWork || !gate.tick(intervalMillis, sweeper.maxPollMillis)) return
+        if (pollIntervalMillis <= 0) return
+        const mayFindWork = isMidScan || pollGate.hasChanged
+        if (!mayFindWork || !pollGate.tick(pollIntervalMillis, sweeper.maxPollMillis)) return
       }
       // `hasChanged` reports the commits since `mark`. A scan of several passes marks only at its start, because a
       // later commit can lie in the part that it has already covered.
-      if (!isMidScan) gate.mark()
+      if (!isMidScan) pollGate.mark()
       isNotified = false
-      hasPassed = true
-      nextMillis = -Infinity
+      hasRunPass = true
+      // If the pass fails, its retry is due at once, and is not a poll that may be skipped.
+      nextDueMillis = -Infinity
       const dueAt = yield* sweeper.pass(batch, loop)
       // Under a steady stream, more work becomes due during every pass, so only work that was due before it is a backlog.
-      nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minDelayMillis)
+      nextDueMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minDelayMillis)
     })
-    const step = Effect.gen(function*() {
-      yield* tenant.gate.whenOpen(pass)
-      const waitMillis = nextMillis - (yield* Clock.currentTimeMillis)
+    const passAndSchedule = Effect.gen(function*() {
+      yield* tenant.gate.whenOpen(passIfNeeded)
+      const waitMillis = nextDueMillis - (yield* Clock.currentTimeMillis)
       if (waitMillis <= 0) return loop.wake()
       loop.wakeAfter(Math.ceil(waitMillis))
       if (pollMillis === undefined) return
-      intervalMillis = hasPassed ? pollMillis : sweeper.firstPollMillis ?? pollMillis
-      const millis = isJittered ? Math.round(intervalMillis * (yield* Random.nextBetween(0.8, 1.2))) : intervalMillis
+      pollIntervalMillis = hasRunPass ? pollMillis : sweeper.firstPollMillis ?? pollMillis
+      const millis = isJittered
+        ? Math.round(pollIntervalMillis * (yield* Random.nextBetween(0.8, 1.2)))
+        : pollIntervalMillis
       loop.pollAfter(millis, 0)
     })
-    const run = backgroundLoop({ ...sweeper, retry: pollMillis ? POLL_RETRY : undefined }, loop.iterate(step))
+    const run = backgroundLoop(
+      { ...sweeper, retry: pollMillis ? POLL_RETRY : undefined },
+      loop.iterate(passAndSchedule)
+    )
     if (wakeKey === undefined) return run
     return Effect.acquireUseRelease(
       Effect.sync(() =>

@@ -1,17 +1,20 @@
 /**
- * The loop that reads the store, watches keys, waits and repeats. A wait ends on a store watch, a _local notification_
- * (a commit of this process announces the key in memory), a deadline, a call to `wake` or the fallback timer. That
- * timer causes a _poll_, an iteration that reads everything again, because a watch can be lost with its connection. A
- * watch is _armed_ (active in the store) by the commit of its transaction, and fires once.
+ * Lets a fiber sleep until keys change, without missing a change. Each iteration reads the store, watches some keys,
+ * and waits. Done in separate steps, that would lose wake-ups: a consumer finds its queue empty, a sender commits a
+ * message, and only then does the consumer watch the queue, so it sleeps although it has work (invariant 1).
  *
- * Invariant 1 prevents this sequence: a consumer finds its queue empty, a sender commits a message, and only then does
- * the consumer watch the queue, so it sleeps although it has work.
+ * A store watch becomes active ("armed") when its transaction commits, and fires once. A wait also ends:
+ *
+ * - when a commit of this process announces the key in memory (a _local notification_), which is faster than the watch
+ * - at a deadline, or on a call to `wake`
+ * - on the fallback timer, because a watch can be lost with its connection. The next iteration is then a _poll_, which
+ *   reads everything again.
  *
  * Owner: the one fiber that calls `iterate`. `withWatchLoop` cancels all watches when that fiber leaves it.
  *
  * 1. A key is read and watched in one transaction, so no change is missed.
  * 2. A call to `wake` or a local notification that arrives during an iteration skips that iteration's wait.
- * 3. A watch that has not fired stays armed for as long as each iteration _names_ its key, by passing it to `watch`.
+ * 3. A watch that has not fired stays armed for as long as each iteration passes its key to `watch`.
  *    All watches are replaced after a failed iteration, and once per poll interval unless `pollGate.ts` skips the poll.
  *    If the driver itself restores a watch after a lost connection (`survivesReconnects`), neither a poll nor an
  *    iteration without a wait cancels it.
@@ -75,8 +78,8 @@ interface WatchedKey {
   attempt: Attempt | undefined
   /** Whether the key may have changed since `request` was created. */
   hasFired: boolean
-  /** Whether a committed attempt of the current iteration has named the key. */
-  isNamed: boolean
+  /** Whether a committed attempt of the current iteration has passed the key to `watch`. */
+  isStillWanted: boolean
 }
 
 const cancelWatch = (watched: WatchedKey): void => {
@@ -94,7 +97,7 @@ const hasLastingWatch = (watched: WatchedKey): boolean =>
 export class WatchLoop {
   readonly #target: PollTarget
   /** Skips polls while the tenant has no commits, and spaces them out if the process has many tenants. */
-  readonly #gate: PollGate
+  readonly #pollGate: PollGate
   readonly #context: Context.Context<never>
   readonly #clock: Clock.Clock
   readonly #keys = new Map<string, WatchedKey>()
@@ -102,9 +105,7 @@ export class WatchLoop {
   #failure: BackendError | undefined
   /** The monotonic time that the current iteration has set with `wakeAfter`. */
   #deadlineMillis: number | undefined
-  /**
-   * The delay of a poll that the current iteration has requested while polls are dormant (`TestClock`), or `Infinity`.
-   */
+  /** The delay that the current iteration has passed to `pollAfter`, if it starts only with the next write. */
   #dormantPollMillis = Infinity
   /** Whether the current iteration is a poll, which must not rely on the watches. */
   #isPoll = false
@@ -123,7 +124,7 @@ export class WatchLoop {
 
   constructor(target: PollTarget, context: Context.Context<never>, clock: Clock.Clock) {
     this.#target = target
-    this.#gate = new PollGate(target)
+    this.#pollGate = new PollGate(target)
     this.#context = context
     this.#clock = clock
   }
@@ -155,7 +156,7 @@ export class WatchLoop {
   watch(tx: Attempt, key: Uint8Array): boolean {
     const watched = this.#getWatched(key)
     tx.onCommit.push(() => {
-      watched.isNamed = true
+      watched.isStillWanted = true
       // An attempt that has already ended had an unknown commit result, so the driver may have discarded its watches.
       if (tx.isAborted()) this.wake()
       else if (watched.attempt === tx) watched.attempt = undefined
@@ -187,7 +188,7 @@ export class WatchLoop {
     return this.#keys.get(Bytes.toLatin1(key))?.hasFired === true
   }
 
-  /** Starts to receive local notifications for a key that a later call of `watch` will name. */
+  /** Starts to receive local notifications for a key that will later be passed to `watch`. */
   listen(key: Uint8Array): void {
     this.#getWatched(key)
   }
@@ -208,8 +209,9 @@ export class WatchLoop {
   }
 
   /**
-   * Like `wakeAfter`, for a poll, which under a `TestClock` is dormant when nothing was written for `lingerMillis`
-   * (`base/time/polling.ts`).
+   * Like `wakeAfter`, for a periodic check. Under a `TestClock`, such a check is _dormant_ once nothing was written for
+   * `lingerMillis`: it waits for the next write. A test that skips a month would otherwise run all of that month's
+   * checks (`base/time/polling.ts`).
    */
   pollAfter(millis: number, lingerMillis: number): void {
     const isDormant = arePollsDormant(this.#clock, lingerMillis)
@@ -248,7 +250,7 @@ export class WatchLoop {
       request: undefined,
       attempt: undefined,
       hasFired: false,
-      isNamed: false
+      isStillWanted: false
     }
     this.#keys.set(keyString, watched)
     return watched
@@ -274,7 +276,7 @@ export class WatchLoop {
     this.#dormantPollMillis = Infinity
     let keepsWatch = false
     for (const watched of this.#keys.values()) {
-      watched.isNamed = false
+      watched.isStillWanted = false
       if (watched.hasFired) cancelWatch(watched)
       if (watched.request !== undefined) keepsWatch = true
     }
@@ -286,12 +288,12 @@ export class WatchLoop {
     this.#pollAtMillis = Infinity
   }
 
-  /** Cancels the watches that the iteration did not name or did not commit, and then waits for the others. */
+  /** Cancels the watches that the iteration did not ask for or did not commit, and then waits for the others. */
   #wait(): Effect.Effect<void, BackendError> {
     let isArmed = false
     for (const [keyString, watched] of this.#keys) {
-      if (!watched.isNamed && hasLastingWatch(watched)) continue
-      if (!watched.isNamed || watched.attempt !== undefined) cancelWatch(watched)
+      if (!watched.isStillWanted && hasLastingWatch(watched)) continue
+      if (!watched.isStillWanted || watched.attempt !== undefined) cancelWatch(watched)
       if (watched.request === undefined) continue
       if (this.#pollAtMillis === Infinity) {
         this.#polledMillis = this.#now()
@@ -301,8 +303,8 @@ export class WatchLoop {
       isArmed = true
     }
     if (!isArmed && this.#deadlineMillis === undefined) return Effect.void
-    // An iteration that does not wait keeps its listeners, because a later iteration is likely to name the same keys.
-    for (const [keyString, watched] of this.#keys) if (!watched.isNamed) this.#remove(keyString, watched)
+    // An iteration that does not wait keeps its listeners, because a later iteration is likely to watch the same keys.
+    for (const [keyString, watched] of this.#keys) if (!watched.isStillWanted) this.#remove(keyString, watched)
     return Effect.callback((resume) => {
       const finish = () => resume(this.#failure === undefined ? Effect.void : Effect.fail(this.#failure))
       if (this.#isWoken) return finish()
@@ -322,11 +324,11 @@ export class WatchLoop {
     })
   }
 
-  /** Ends the wait and replaces all watches, unless the gate postpones this poll by another interval. */
+  /** Ends the wait and replaces all watches, unless `#pollGate` postpones this poll by another interval. */
   #fallBack(): void {
     const delayMillis = this.#pollAtMillis - this.#polledMillis
     if (this.#shouldPoll(delayMillis)) {
-      this.#gate.mark()
+      this.#pollGate.mark()
       recordMetricSync(fallbacks, 1, this.#context)
       this.#pollAtMillis = -Infinity
       this.wake()
@@ -339,9 +341,9 @@ export class WatchLoop {
   }
 
   #shouldPoll(delayMillis: number): boolean {
-    if (!this.#gate.hasChanged) return false
+    if (!this.#pollGate.hasChanged) return false
     // With many tenants, `tick` skips most polls. That is acceptable only if the watch cannot be lost.
-    return !this.#isReliable || this.#gate.tick(delayMillis)
+    return !this.#isReliable || this.#pollGate.tick(delayMillis)
   }
 
   /** Starts the timer of the deadline or of the fallback, whichever is first. Returns a function that cancels it. */

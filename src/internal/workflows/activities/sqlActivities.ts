@@ -1,21 +1,21 @@
 /**
- * Commits the _step_ of an `activitySql`, its stored result, in the SQL transaction of its body, so that the
- * application's SQL takes effect once (decision 41). The _record_ is the library's part of that transaction. A _run_ is
- * one pass through the workflow's function. While a step has the _commit grant_, the function receives no other event,
- * such as a timeout that would cancel the step.
+ * Runs an `activitySql`, whose SQL must take effect exactly once. If its result were stored after the application's
+ * COMMIT, a crash in between would run the SQL again. So the activity's _step_, the history entry with its result, is
+ * written inside that same SQL transaction (decision 41).
  *
- * The fence of invariant 2 prevents this: the connection breaks during the COMMIT, the run finds no step and runs the
- * body again, and then the first COMMIT succeeds too.
+ * A lost COMMIT needs more: the connection breaks during the COMMIT, the run finds no step and runs the body again, and
+ * then the first COMMIT succeeds too. Invariant 2 prevents that.
  *
- * Owner: the call's fiber.
+ * Owner: the fiber that calls the activity.
  *
- * 1. The record of the transaction is the run's ordinary commit under its lease. The COMMIT validates its reads, so it fails
- *    once another run has claimed the execution.
- * 2. The record also reads an unused key of the execution's history, its _fence_. If the result of the COMMIT is
+ * 1. The step is written by the run's ordinary commit under its lease. The COMMIT validates that commit's reads, so it
+ *    fails once another run has claimed the execution.
+ * 2. The transaction also reads an unused key of the execution's history, its _fence_. If the result of the COMMIT is
  *    unknown, a transaction of the store finds the step or writes the fence, after which that COMMIT can no longer
  *    succeed.
- * 3. The call keeps the driver's commit grant until it knows the result. The run's history therefore has every step
- *    that has committed.
+ * 3. From just before the COMMIT until its result is known, the workflow's function receives no other event, such as a
+ *    timeout that would cancel the activity (the commit grant of `run/calls.ts`). The run's history therefore has every
+ *    step that has committed.
  * 4. The body cannot use the run. A step that it recorded would outlive a rollback of the body.
  */
 import * as Cause from "effect/Cause"
@@ -43,8 +43,8 @@ import type { Step, StepFailure } from "./activities.ts"
 const IMMEDIATE_RETRIES = 16
 
 /**
- * Time in which a step must get the commit grant and commit. It doubles with the first blockages, in case the COMMIT is
- * just slow.
+ * Time in which an activity must get its turn to commit, and commit. It doubles with each of the first times that the
+ * activity is blocked (`blockages`), in case the COMMIT is just slow.
  */
 const COMMIT_MILLIS = 5_000
 const MAX_DOUBLINGS = 6
@@ -53,7 +53,7 @@ const MAX_DOUBLINGS = 6
 const checkedClients = memoize((_tenant: TenantRuntime) => new WeakSet<SqlClient>())
 
 /** Returns whether the step exists. If it does not, writing the `fence` makes a COMMIT that is still under way fail. */
-const resolve = Effect.fnUntraced(function*({ path, run }: Step<never>, fence: Uint8Array | undefined) {
+const findStepOrFence = Effect.fnUntraced(function*({ path, run }: Step<never>, fence: Uint8Array | undefined) {
   const entry = yield* run.lease.commit((tx) => readEntryAt(tx, run.address, run.history.keyOf(path)), (tx, found) => {
     if (found === undefined && fence !== undefined) writeEntry(tx, fence, { at: tx.timeMillis, value: [] })
     return Effect.succeed(found)
@@ -63,52 +63,60 @@ const resolve = Effect.fnUntraced(function*({ path, run }: Step<never>, fence: U
 })
 
 /** Runs the body in one SQL transaction, and commits it with the step. */
-const attempt = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFailure> => {
+const runOnce = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFailure> => {
   const { call, path, blockages, run } = step
   const { history, owner: { tenant } } = run
   if (history.get(path) !== undefined) return run.calls.transact(call, path, Effect.void)
   const fence = history.keyOf(history.nextMarkRow())
   const commitMillis = COMMIT_MILLIS * 2 ** Math.min(blockages, MAX_DOUBLINGS)
   let value: unknown
-  const code = Effect.matchEffect(runInChildFiber(Effect.provideService(step.produce, CurrentFrame, undefined)), {
-    // The cause only passes through the transaction, and is wrapped again below.
-    onFailure: ({ cause }) => Effect.failCause(cause as Cause.Cause<never>),
-    onSuccess: (produced) => {
-      value = produced
-      return Effect.succeed(produced)
+  const activityBody = Effect.matchEffect(
+    runInChildFiber(Effect.provideService(step.produce, CurrentFrame, undefined)),
+    {
+      // The transaction takes a plain cause. It becomes a `StepFailure` again at the end of `transactor`.
+      onFailure: ({ cause }) => Effect.failCause(cause as Cause.Cause<never>),
+      onSuccess: (produced) => {
+        value = produced
+        return Effect.succeed(produced)
+      }
     }
-  })
-  const transactor: Transactor<StepFailure> = (body) => {
-    /** Set once the COMMIT may be sent. It runs the hooks of the record, and returns its result. */
-    let committed: Effect.Effect<Effect.Success<ReturnType<typeof body>>> | undefined
-    const record = withAttempt((tx) =>
-      Effect.zip(tx.get(Chunks.chunkKey(fence, 1, 1)), body(tx), { concurrent: true }).pipe(
-        // The lease is lost, or a cancelled call has committed the step. `resolve` finds out which.
+  )
+  const transactor: Transactor<StepFailure> = (runCommit) => {
+    /** Set once the COMMIT may be sent. It runs the `onCommit` hooks of `runCommit`, and returns its result. */
+    let afterCommit: Effect.Effect<Effect.Success<ReturnType<typeof runCommit>>> | undefined
+    const writeStep = withAttempt((tx) =>
+      Effect.zip(tx.get(Chunks.chunkKey(fence, 1, 1)), runCommit(tx), { concurrent: true }).pipe(
+        // The lease is lost, or a cancelled call has committed the step. `findStepOrFence` finds out which.
         Effect.filterOrFail(() => history.get(path) === undefined),
         Effect.mapError(conflictError),
         Effect.map(([, result]) => {
-          committed = Effect.sync(() => {
+          afterCommit = Effect.sync(() => {
             tx.onCommit.forEach((hook) => hook())
             return result
           })
-          return committed
+          return afterCommit
         })
       )
     )
-    const settle = Effect.suspend(() => resolve(step, committed && fence))
+    const checkIfCommitted = Effect.suspend(() => findStepOrFence(step, afterCommit && fence))
     const options = { tenant, sql, key: history.keyOf(path), commitMillis }
-    return runSqlTransaction(options, code, () => runInUserTransaction(tenant, sql, record)).pipe(
+    return runSqlTransaction(options, activityBody, () => runInUserTransaction(tenant, sql, writeStep)).pipe(
       Effect.catch((error) =>
-        Effect.map(settle, (exists) => exists && committed ? Exit.succeed(committed) : Exit.die(error))
+        Effect.map(checkIfCommitted, (exists) => exists && afterCommit ? Exit.succeed(afterCommit) : Exit.die(error))
       ),
-      Effect.onInterrupt(() => committed === undefined || run.loop.isDropped ? Effect.void : Effect.asVoid(settle)),
+      Effect.onInterrupt(() =>
+        afterCommit === undefined || run.loop.isDropped ? Effect.void : Effect.asVoid(checkIfCommitted)
+      ),
       Effect.flatMap((exit) => Exit.isSuccess(exit) ? exit.value : Effect.fail({ cause: exit.cause }))
     )
   }
   return run.calls.transact(call, path, Effect.sync(() => value), transactor)
 }
 
-/** A process that is set up wrongly leaves the execution to others. Any other failure of the store blocks the step. */
+/**
+ * If this process is set up wrongly, such as with a client of another database, other workers get the execution. After
+ * any other failure of the store, the activity runs again after a backoff.
+ */
 const onFailure = ({ path: [, name], run }: Step<never>, { cause }: StepFailure): Effect.Effect<never, StepFailure> => {
   const error = Cause.squash(cause) as BackendError
   if (!isStoreFailure(error)) return Effect.fail({ cause })
@@ -128,7 +136,7 @@ export const commitSqlStep = Effect.fnUntraced(function*(step: Step<never>) {
     yield* Effect.mapError(check, (error) => ({ cause: Cause.die(error) }))
     checkedClients(tenant).add(sql)
   }
-  return yield* Effect.retry(Effect.withFiber((fiber) => withoutPreemption(fiber, attempt(step, sql))), {
+  return yield* Effect.retry(Effect.withFiber((fiber) => withoutPreemption(fiber, runOnce(step, sql))), {
     times: IMMEDIATE_RETRIES,
     while: ({ cause }) => !Cause.hasFails(cause) && isConflict(Cause.squash(cause))
   })

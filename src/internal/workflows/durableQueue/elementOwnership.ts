@@ -1,10 +1,12 @@
 /**
- * Tells the `DurableQueue` elements of an execution from those of an earlier one with its id, which have the same ids and
- * tokens. An element's `addedAt` is the start time of its execution. The two are only compared for equality, so
- * clock skew has no effect. An execution also owns the stored element once it has recorded its offer.
+ * Keeps an execution from receiving the result of a `DurableQueue` element that belongs to an earlier execution with
+ * the same id. Suppose that an execution is removed while a worker handles its element, and is started again with
+ * another payload. The new execution's element has the same id and the same token, so it would get the old element's
+ * result.
  *
- * This prevents the following: an execution is removed while a worker handles its element, it is started again with
- * another payload, and the new execution receives the result of the old element.
+ * An element's `addedAt` is therefore the start time of the execution that has added it, and must equal that of the
+ * receiver. Only equality is tested, so clock skew has no effect. The exception is an execution whose history says that
+ * it has added ("offered") the element: it does not replace the stored element, and so accepts that element's result.
  */
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
@@ -25,16 +27,23 @@ interface TakenElement {
   readonly addedAt: number
 }
 
-/** The latest element of each worker. Effect's worker stores a result in the fiber that took the element, and passes only its token. */
+/**
+ * The element that each worker fiber has taken last. Effect's worker reports a result from that same fiber, but passes
+ * only the token, so the element's `addedAt` must be looked up here.
+ */
 export const takenElements = sharedWeakMap<Fiber.Fiber<unknown, unknown>, TakenElement>("takenElements")
 
+/** Returns whether the history records the offer of the element whose result goes to the deferred `name`. */
 export const readHasOffered = (tx: Attempt, address: Address, name: string): Effect.Effect<boolean> =>
   Effect.map(
     readEntry(tx, address, "history", offerOf(name)),
     (offer) => (offer?.value as StoredExit)?._tag === "Success"
   )
 
-/** Returns whether the execution at `address` may receive the result of an element. Another tenant's cannot be checked. */
+/**
+ * Returns whether the execution at `address` may receive the result of an element. An element of another tenant cannot
+ * be checked, and is accepted.
+ */
 export const acceptsResult = Effect.fnUntraced(function*(tx: Attempt, address: Address, taken: TakenElement) {
   const { addedAt, name, tenant } = taken
   if (tenant.backend !== tx.keyspace.backend || !equalsBytes(tenant.prefix, tx.prefix)) return true

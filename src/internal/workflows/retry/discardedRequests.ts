@@ -1,6 +1,7 @@
 /**
- * Finds the `compensable` requests that an operator's retry would discard. The function may not reach a discarded request
- * again, and nothing would then undo it. `cut` is the number of events that the retry keeps, or `undefined` for all.
+ * Finds the `compensable` requests that an operator's retry would erase from an execution's history. Such a request is
+ * a side effect at an external provider, such as a charge, with a compensation that undoes it, such as a refund. After
+ * the retry, the function may not reach the charge again, and nothing would then refund it.
  *
  * A request that may have been sent has an entry with the time of its first attempt (`storage/firstAttempts.ts`), and a
  * step for each attempt that has ended (`activities/requests.ts`). A request that was never sent has neither.
@@ -22,20 +23,23 @@ export interface DiscardedRequest {
   readonly outcome: "succeeded" | "refused" | "unanswered"
 }
 
-/** A request that keeps all its steps stays, because a replay must reach them. One without a step need not be reached. */
+/**
+ * `keptEvents` is the number of events that the retry keeps, or `undefined` for all. A request is safe only if it has
+ * steps and keeps all of them, because a replay must then reach it.
+ */
 export const listDiscardedRequests = (
   { id }: Layout.Address,
   history: Recorded,
-  cut: number | undefined
+  keptEvents: number | undefined
 ): ReadonlyArray<DiscardedRequest> => {
-  if (cut === undefined) return []
+  if (keptEvents === undefined) return []
   const { entries } = history
   const stepsByName = new Map<unknown, Array<string>>()
   for (const key of entries.keys()) {
     const [kind, name] = Layout.fromEventKey(key)
     if (kind === "step") getOrCreate(stepsByName, name, () => []).push(key)
   }
-  const isDiscarded = isDiscardedBy(history, cut)
+  const isDiscarded = isDiscardedBy(history, keptEvents)
   const salt = entries.get(Layout.START)?.salt ?? ""
   return [...entries.values()].flatMap(({ request: name }): ReadonlyArray<DiscardedRequest> => {
     if (name === undefined) return []
@@ -49,10 +53,12 @@ export const listDiscardedRequests = (
 }
 
 /**
- * Lets discarded requests be sent again. A refused one then counts as never sent. An unanswered one gets another twelve
- * hours, and still counts as sent, because its discarded attempts may yet arrive.
+ * Lets discarded requests be sent again. A request may be repeated only for twelve hours after its first attempt,
+ * because the provider may then forget its idempotency key. A refused request now counts as never sent. An unanswered
+ * one starts its twelve hours again, and still counts as sent, because its discarded attempts may yet arrive.
  *
- * These writes must commit with the retry itself. A later transaction may no longer find the steps that show the outcome.
+ * These writes must commit with the retry itself. A later transaction may no longer find the steps that show the
+ * outcome.
  */
 export const resetRequests = (
   tx: Attempt,

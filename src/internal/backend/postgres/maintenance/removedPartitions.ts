@@ -1,15 +1,18 @@
 /**
  * Cleans up after removed tenants, so that neither the store nor a process grows with each one, and builds the SQL that
- * recognizes them. A tenant's key prefix (its _directory_) is a _partition_ of the store, with its own _conflict log_
- * of recent commits.
+ * refuses their late reads and commits.
  *
- * 1. Commits trim a conflict log, so the log of a removed directory would stay forever. Each removal deletes it, and also
- *    checks some other partitions, whose removal was interrupted or was followed by a late commit.
- * 2. A log is deleted only if its partition has neither a directory nor keys. It then looks as if it had never been used.
+ * The keys of a tenant share a prefix, its _directory_, which exists for as long as `data` has its `usedKey`. This
+ * backend treats each prefix as a _partition_, with its own recent commits in the table `conflict_log`. Only later
+ * commits trim that log, so the log of a removed tenant would stay forever.
+ *
+ * 1. Each removal deletes its partition's log. It also checks some other partitions, in case their removal was
+ *    interrupted or was followed by a late commit.
+ * 2. A log is deleted only if its partition has neither a directory nor keys. It then looks as if it had never been
+ *    used.
  * 3. A backend layer cannot know of every removal, so it forgets any partition that is idle (`IdleMap`).
- * 4. No commit succeeds in a removed directory. Its newest conflict log row is therefore that of the removal, which
- *    clears a range, unless the log was deleted. If the newest row clears no range, the directory therefore exists and
- *    need not be looked up.
+ * 4. No commit succeeds in a removed directory. So the newest row of its log, if it still has one, is the removal
+ *    itself, which clears a range. `PROVES_DIRECTORY` relies on that.
  */
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { PREFIX_BYTES, USED_PREFIXES } from "../../shared/directory.ts"
@@ -24,18 +27,19 @@ const CHECKED_NEIGHBOURS = 32
 /** Number of entries below which an `IdleMap` forgets nothing. */
 const MIN_SWEEP_SIZE = 64
 
-/** Builds the statement that deletes the conflict logs of removed directories. */
-export const deleteLogsStatement = (s: string, prefixes: ReadonlyArray<Uint8Array>): Statement => {
-  const next = (after: string) =>
-    `(SELECT g.partition FROM ${s}.conflict_log g WHERE g.partition > ${after} ORDER BY g.partition LIMIT 1)`
-  const first = next("''")
+/** Builds the statement that deletes the logs of the removed directories among `prefixes` and their neighbours. */
+export const deleteLogsStatement = (schema: string, prefixes: ReadonlyArray<Uint8Array>): Statement => {
+  const partitionAfter = (after: string) =>
+    `(SELECT g.partition FROM ${schema}.conflict_log g WHERE g.partition > ${after} ORDER BY g.partition LIMIT 1)`
+  const following = partitionAfter("p.partition")
+  const first = partitionAfter("''")
   const text = `WITH RECURSIVE neighbours (partition, n) AS (SELECT ($1::bytea[])[1], 0 UNION ALL
-      SELECT COALESCE(${next("p.partition")}, ${first}), p.n + 1 FROM neighbours p WHERE p.n < ${CHECKED_NEIGHBOURS})
-    DELETE FROM ${s}.conflict_log WHERE partition = ANY (ARRAY(
+      SELECT COALESCE(${following}, ${first}), p.n + 1 FROM neighbours p WHERE p.n < ${CHECKED_NEIGHBOURS})
+    DELETE FROM ${schema}.conflict_log WHERE partition = ANY (ARRAY(
       SELECT c.partition FROM (SELECT partition FROM neighbours UNION SELECT unnest($1::bytea[])) c
       WHERE length(c.partition) = ${PREFIX_BYTES}
-        AND (SELECT d.key FROM ${s}.data d WHERE d.key = $2::bytea || c.partition) IS NULL
-        AND (SELECT substring(d.key FOR ${PREFIX_BYTES}) FROM ${s}.data d WHERE d.key >= c.partition ORDER BY d.key LIMIT 1)
+        AND (SELECT d.key FROM ${schema}.data d WHERE d.key = $2::bytea || c.partition) IS NULL
+        AND (SELECT substring(d.key FOR ${PREFIX_BYTES}) FROM ${schema}.data d WHERE d.key >= c.partition ORDER BY d.key LIMIT 1)
           IS DISTINCT FROM c.partition))`
   const partitions = prefixes.map((prefix) => Bytes.toLatin1(prefix))
   return { text, values: [array("bytea", partitions), bytea(Bytes.toLatin1(USED_PREFIXES))] }
@@ -44,25 +48,30 @@ export const deleteLogsStatement = (s: string, prefixes: ReadonlyArray<Uint8Arra
 /** Builds the key that the table `data` has for as long as a directory exists. */
 const usedKey = (partition: string): string => `(${bytesSql(USED_PREFIXES)} || ${partition})`
 
-/** If the newest conflict log row `g` is a commit that cleared no range, it is no removal, so its directory exists. */
+/**
+ * A condition on `g`, the newest row of a partition's `conflict_log`, that saves looking the directory up. If that
+ * commit has cleared no range (`begins`), it was no removal, so the directory exists.
+ */
 export const PROVES_DIRECTORY = "g.version > 0 AND g.begins IS NULL"
 
 /** Builds a condition that is true if a partition is a directory that does not exist in the snapshot. */
-export const isMissingDirectory = (s: string, partition: string): string =>
-  `length(${partition}) = ${PREFIX_BYTES} AND NOT EXISTS (SELECT FROM ${s}.data d WHERE d.key = ${usedKey(partition)})`
+export const isMissingDirectory = (schema: string, partition: string): string =>
+  `length(${partition}) = ${PREFIX_BYTES} AND ` +
+  `NOT EXISTS (SELECT FROM ${schema}.data d WHERE d.key = ${usedKey(partition)})`
 
 /**
- * Defines `is_removed`, for an application's own SQL transaction (`transactWith`). If its snapshot is fixed, the
- * directory may have been created or removed since. An insertion compares with the latest rows, whatever the snapshot,
- * and takes no predicate lock.
+ * Defines `is_removed`, for an application's own SQL transaction (`transactWith`). Above READ COMMITTED, a query sees
+ * an old snapshot, and the directory may have been created or removed since. So the function tries to insert the
+ * directory's key, which compares with the latest rows and takes no predicate lock. A unique violation shows that the
+ * directory exists. Otherwise the `RAISE` undoes the insertion.
  */
-export const isRemovedFunction = (s: string): string => `
-CREATE FUNCTION ${s}.is_removed(a_partition bytea) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
+export const isRemovedFunction = (schema: string): string => `
+CREATE FUNCTION ${schema}.is_removed(a_partition bytea) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
   IF current_setting('transaction_isolation') IN ('read committed', 'read uncommitted') THEN
-    RETURN ${isMissingDirectory(s, "a_partition")};
+    RETURN ${isMissingDirectory(schema, "a_partition")};
   END IF;
-  INSERT INTO ${s}.data (key, value) VALUES (${usedKey("a_partition")}, '');
+  INSERT INTO ${schema}.data (key, value) VALUES (${usedKey("a_partition")}, '');
   RAISE SQLSTATE '${REMOVED_CODE}';
 EXCEPTION
   WHEN SQLSTATE '${REMOVED_CODE}' THEN RETURN true;

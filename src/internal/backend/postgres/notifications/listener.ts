@@ -255,7 +255,7 @@ export class NotificationListener {
     if (this.#closed) return
     if (!this.#hasWarned) this.#options.log.warn(NOT_LISTENING, cause)
     this.#hasWarned = true
-    this.#options.watches().startPolling()
+    this.#options.watches().startFrequentChecks()
     // @effect-diagnostics-next-line globalRandom:off
     this.#reconnectTimer = setTimeout(() => this.#open(), applyJitter(this.#reconnectDelayMillis, Math.random()))
     this.#reconnectDelayMillis = Math.min(MAX_RECONNECT_DELAY_MILLIS, 2 * this.#reconnectDelayMillis)
@@ -279,7 +279,7 @@ export class NotificationListener {
     if (session.connection.isLost) return arrival
     session.timer = setTimeout(() => {
       session.isOverdue = true
-      this.#options.watches().startPolling()
+      this.#options.watches().startFrequentChecks()
       const problem = session.probe === undefined
         ? "the listening connection did not respond"
         : "a test notification did not arrive. Behind a pooler, set the option listen to a direct connection"

@@ -1,13 +1,14 @@
 /**
- * The watches of one backend layer, which wake a waiter when its key is written. PostgreSQL cannot watch a row, so each
- * commit has a _summary_ of the keys that it wrote. The summary is sent by NOTIFY, and stored in the _conflict log_ of
- * the commit's _partition_ (normally one tenant).
+ * Wakes a waiter when its key is written. PostgreSQL cannot watch a row, so each commit sends a summary of the keys
+ * that it wrote by NOTIFY, which a listening connection receives. Notifications can be lost, so the summary is also
+ * stored in the table `conflict_log`, under the commit's _partition_ (normally one tenant). Two queries make up for
+ * lost ones:
  *
- * No wake-up may be lost. For example, a consumer finds its queue empty at version 7, a message is committed and
+ * - A _check_ reads only the newest version of each watched partition. It is cheap, and runs periodically.
+ * - A _poll_ reads the new commits of one partition from that log, when some may have been missed.
+ *
+ * A commit can also be reported too early. A consumer finds its queue empty at version 7, a message is committed and
  * reported at version 8, and only then is the watch armed. The report of version 8 is retained, so the watch fires.
- *
- * A _poll_ reads one partition's new commits from the conflict log. A _check_ reads only the newest version of each
- * partition, to learn whether a poll is needed. The _listener_ is the connection that receives the notifications.
  *
  * Owner: the backend layer. Each watch has a base version: the version at which its transaction read or wrote the key.
  * An atomic add does not count as such a write, because its result includes changes that the transaction has not seen.
@@ -16,7 +17,7 @@
  *    Spurious firing is allowed. A watch is removed before its callback runs, so each watch completes once.
  * 2. Commits are reported by this backend layer's own commit results, by notifications and by polls of the conflict
  *    log, in any order and possibly more than once. Each report names the previous version of its partition, so the
- *    reports form a chain. All commits up to a partition's `position` have been reported.
+ *    reports form a chain. A partition's position, `#reportedUpTo`, is the end of the unbroken chain.
  * 3. Recent commits are retained for watches that are armed with an older base version. If the base version is older
  *    than the retained commits, the watch fires immediately. Arming a watch therefore needs no query.
  * 4. The conflict log is polled only while a partition has watches: when a notification leaves a gap in the chain or
@@ -25,7 +26,7 @@
  * 5. A check is one query for all partitions that have watches. The listener runs it periodically, so a notification
  *    that was lost or never sent delays a watch by one interval. Without notifications, it runs much more often.
  * 6. A partition that has had no watch for several intervals is forgotten.
- * 7. A migration first _fences_ the store: it changes the format version, without a commit. A check that finds this
+ * 7. A migration first changes the store's format version, which is not reported as a commit. A check that finds this
  *    fires all watches, so that their waiters read again and get the error.
  */
 import type { WatchRequest } from "../../../../Backend.ts"
@@ -51,7 +52,7 @@ export const CHECK_INTERVAL_MILLIS = 2_000
 const MAX_UNUSED_INTERVALS = 5
 
 /** Interval in milliseconds between checks while notifications are unavailable, and after a failed poll. */
-const FALLBACK_POLL_INTERVAL_MILLIS = 250
+const FREQUENT_CHECK_INTERVAL_MILLIS = 250
 
 /** Maximum number of retained commits per partition. */
 const MAX_RECENT_COMMITS = 256
@@ -76,7 +77,7 @@ export interface WatchRegistryOptions {
     partition: Partition,
     since: bigint
   ) => Promise<{ readonly newestVersion: bigint; readonly events: ReadonlyArray<CommitEvent> | undefined }>
-  /** The listener calls `poll` each time that its LISTEN takes effect, and `startPolling` when it stops working. */
+  /** The listener calls `poll` whenever its LISTEN takes effect, and `startFrequentChecks` when it stops working. */
   readonly listener: {
     readonly subscribe: (partition: Partition) => void
     readonly unsubscribe: (partition: Partition) => void
@@ -117,16 +118,16 @@ export class PartitionWatches {
   #retainedAbove = 0n
   #newestReported = 0n
   /** All commits up to this version have been reported. */
-  #position = 0n
-  /** Whether there may be commits above `#position` that only a poll will report. */
+  #reportedUpTo = 0n
+  /** Whether there may be commits above `#reportedUpTo` that only a poll will report. */
   #needsPoll = true
   #isPolling = false
-  readonly #startPolling: () => void
+  readonly #startFrequentChecks: () => void
   /** Number of check intervals since the partition last had a watch. */
   unusedIntervals = 0
 
-  constructor(partition: Partition, options: WatchRegistryOptions, startPolling: () => void) {
-    this.#startPolling = startPolling
+  constructor(partition: Partition, options: WatchRegistryOptions, startFrequentChecks: () => void) {
+    this.#startFrequentChecks = startFrequentChecks
     this.#partition = partition
     this.#options = options
   }
@@ -134,12 +135,12 @@ export class PartitionWatches {
   /** The newest version of the partition, except for notifications in transit. `undefined` if it is not known. */
   get currentVersion(): bigint | undefined {
     const mayBeBehind = this.#needsPoll || this.#isPolling || !this.#isListening
-    return mayBeBehind ? undefined : this.#position
+    return mayBeBehind ? undefined : this.#reportedUpTo
   }
 
   /** The newest known version, or `undefined` without watches, because no check then looks for later commits. */
   get checkedVersion(): bigint | undefined {
-    return this.hasWatches ? this.#position : undefined
+    return this.hasWatches ? this.#reportedUpTo : undefined
   }
 
   get hasWatches(): boolean {
@@ -147,7 +148,7 @@ export class PartitionWatches {
   }
 
   /** Whether the watches depend on frequent checks, because notifications are unavailable or a poll has failed. */
-  get needsPolling(): boolean {
+  get needsFrequentChecks(): boolean {
     if (!this.hasWatches) return false
     const isPollOverdue = this.#needsPoll && !this.#isPolling
     return !this.#isListening || isPollOverdue
@@ -163,7 +164,7 @@ export class PartitionWatches {
     const key = Bytes.toLatin1(request.key)
     const watch: ArmedWatch = { request, key, hash: hashKey(key), baseVersion, ownVersion }
     const isIdle = this.#byHash.size === 0 && this.currentVersion === undefined
-    if (isIdle && baseVersion > this.#position) {
+    if (isIdle && baseVersion > this.#reportedUpTo) {
       // No watch needs the commits that were missed.
       if (baseVersion > this.#retainedAbove) this.#retainedAbove = baseVersion
       this.#advance(baseVersion)
@@ -180,7 +181,7 @@ export class PartitionWatches {
     request.isReliable = true
     const onCancel = () => this.#remove(watch)
     request.onCancel = onCancel
-    if (!this.#isListening) this.#startPolling()
+    if (!this.#isListening) this.#startFrequentChecks()
     else if (this.#needsPoll) this.poll()
   }
 
@@ -194,7 +195,7 @@ export class PartitionWatches {
     if (this.hasRecorded(previousVersion, version)) return
     if (version > this.#newestReported) this.#newestReported = version
     this.#recent.set(previousVersion, event)
-    this.#advance(this.#position)
+    this.#advance(this.#reportedUpTo)
     if (this.#recent.size > MAX_RECENT_COMMITS) {
       const oldest = this.#recent.values().next().value!
       this.#recent.delete(oldest.previousVersion)
@@ -230,7 +231,7 @@ export class PartitionWatches {
   /** Records the commit of a notification, and polls if earlier commits are missing. */
   recordNotification(event: CommitEvent): void {
     this.record(event)
-    if (this.#position < event.version) this.poll()
+    if (this.#reportedUpTo < event.version) this.poll()
   }
 
   /** Polls the conflict log, or remembers to do so when a watch is armed. */
@@ -239,19 +240,19 @@ export class PartitionWatches {
     if (this.#isPolling || this.#byHash.size === 0) return
     this.#isPolling = true
     this.#needsPoll = false
-    const since = this.#position
+    const since = this.#reportedUpTo
     this.#options.readChanges(this.#partition, since).then(
       ({ events, newestVersion }) => {
         if (events === undefined) this.#reset(newestVersion)
         else for (const event of events) this.record(event)
-        this.#advance(newestVersion > this.#position ? newestVersion : this.#position)
+        this.#advance(newestVersion > this.#reportedUpTo ? newestVersion : this.#reportedUpTo)
         this.#isPolling = false
         if (this.#needsPoll) this.poll()
       },
       () => {
         this.#isPolling = false
         this.#needsPoll = true
-        this.#startPolling()
+        this.#startFrequentChecks()
       }
     )
   }
@@ -261,9 +262,9 @@ export class PartitionWatches {
    * that version had not been reported.
    */
   beginCheck(): (version: bigint) => boolean {
-    const before = this.#position
+    const before = this.#reportedUpTo
     return (version) => {
-      const isUnreported = version > this.#position
+      const isUnreported = version > this.#reportedUpTo
       if (isUnreported || version < before || this.#needsPoll) this.poll()
       return isUnreported
     }
@@ -292,11 +293,11 @@ export class PartitionWatches {
     return false
   }
 
-  /** Moves the position to `version`, and from there along the chain of reported commits. */
+  /** Moves `#reportedUpTo` to `version`, and from there along the chain of reported commits. */
   #advance(version: bigint): void {
-    this.#position = version
+    this.#reportedUpTo = version
     for (let next = this.#recent.get(version); next !== undefined; next = this.#recent.get(next.version)) {
-      this.#position = next.version
+      this.#reportedUpTo = next.version
     }
   }
 
@@ -304,7 +305,7 @@ export class PartitionWatches {
   #reset(version: bigint): void {
     for (const { version: reported } of this.#recent.values()) if (reported > version) this.#needsPoll = true
     this.#recent.clear()
-    this.#position = version
+    this.#reportedUpTo = version
     this.#retainedAbove = version
     for (const watch of this.#all()) {
       const wasArmed = this.#remove(watch)
@@ -340,7 +341,7 @@ export class WatchRegistry {
   /** Set when the backend layer closes. A commit that is still in flight can arm a watch afterwards. */
   #failure: BackendError | undefined
   #checkTimer: NodeJS.Timeout | undefined
-  #pollTimer: NodeJS.Timeout | undefined
+  #frequentCheckTimer: NodeJS.Timeout | undefined
   #isCheckingThroughPool = false
 
   constructor(options: WatchRegistryOptions) {
@@ -352,7 +353,7 @@ export class WatchRegistry {
     const partition = partitionOf(request.key)
     let watches = this.#partitions.get(partition)
     if (watches === undefined) {
-      watches = new PartitionWatches(partition, this.#options, () => this.startPolling())
+      watches = new PartitionWatches(partition, this.#options, () => this.startFrequentChecks())
       this.#partitions.set(partition, watches)
       this.#checkTimer ??= runClean(() => setInterval(() => this.#onCheckInterval(), CHECK_INTERVAL_MILLIS))
       this.#options.listener.subscribe(partition)
@@ -386,8 +387,8 @@ export class WatchRegistry {
       (SELECT format <> ${FORMAT_VERSION} FROM ${schema}.meta)
       FROM unnest($1::bytea[]) WITH ORDINALITY w(partition, n) ORDER BY n`
     const rows = await execute([{ text, values: [array("bytea", watched.map(([partition]) => partition))] }])
-    const isFenced = rows[0]![1] === "t"
-    if (isFenced) {
+    const hasOtherFormat = rows[0]![1] === "t"
+    if (hasOtherFormat) {
       this.rewind()
       return false
     }
@@ -400,7 +401,7 @@ export class WatchRegistry {
   checkThroughPool(): void {
     if (this.#isCheckingThroughPool) return
     this.#isCheckingThroughPool = true
-    // A fenced store refuses new connections.
+    // A store that is being migrated refuses new connections.
     const onFailure = (cause: unknown) => {
       if (isBackendError(cause) && cause.reason._tag === "FormatMismatch") this.rewind()
     }
@@ -410,15 +411,15 @@ export class WatchRegistry {
   }
 
   /** Checks frequently for as long as any partition needs it. */
-  startPolling(): void {
+  startFrequentChecks(): void {
     if (this.#failure !== undefined) return
-    this.#pollTimer ??= runClean(() =>
+    this.#frequentCheckTimer ??= runClean(() =>
       setTimeout(() => {
-        this.#pollTimer = undefined
-        if (![...this.#partitions.values()].some((watches) => watches.needsPolling)) return
+        this.#frequentCheckTimer = undefined
+        if (![...this.#partitions.values()].some((watches) => watches.needsFrequentChecks)) return
         this.checkThroughPool()
-        this.startPolling()
-      }, FALLBACK_POLL_INTERVAL_MILLIS)
+        this.startFrequentChecks()
+      }, FREQUENT_CHECK_INTERVAL_MILLIS)
     )
   }
 
@@ -429,7 +430,7 @@ export class WatchRegistry {
   close(failure: BackendError): void {
     this.#failure = failure
     clearInterval(this.#checkTimer)
-    clearTimeout(this.#pollTimer)
+    clearTimeout(this.#frequentCheckTimer)
     for (const watches of this.#partitions.values()) watches.close(failure)
   }
 

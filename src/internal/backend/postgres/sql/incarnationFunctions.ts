@@ -1,10 +1,11 @@
 /**
- * The table and SQL functions that detect a possible loss of commits. An _incarnation_ is a period without a restart, a
- * failover or a restore (`docs/decisions/0038-store-identity.md`). The table `incarnation` has at most one row, which
- * describes the latest one. A _fence_ stops all writers before a migration.
+ * Keeps a transaction from committing on the basis of data that the database has since lost. For example, a transaction
+ * reads on the primary, a standby that lacks that data is promoted, and the transaction's commit arrives there.
  *
- * For example, a transaction reads on the primary, a standby that lacks that data is promoted, and the transaction's
- * commit arrives there. It names an incarnation that the new primary does not have, so it is refused.
+ * Each period without a restart, a failover or a restore therefore has a random id, and is called an _incarnation_
+ * (`docs/decisions/0038-store-identity.md`). The only row of the table `incarnation` describes the latest one. The
+ * commit above names an incarnation that the new primary does not have, so it is refused. This file has the SQL for
+ * that.
  *
  * 1. Every event that can lose a commit invalidates the row. The table is unlogged, so it is empty after a crash, on a
  *    promoted standby and in a restored base backup. A copy of the data directory runs under another postmaster. A
@@ -12,12 +13,13 @@
  *    a template, that file has another path.
  * 2. Every read and commit verifies its incarnation, in its own PostgreSQL transaction. It therefore checks the server
  *    that runs it, even if a pooler has replaced the server behind the connection.
- * 3. The first version of an incarnation is above the server's clock in microseconds, the sequence, and the highest
- *    version that the caller has seen. Versions grow more slowly than the clock, so it is also above all lost versions.
+ * 3. The version numbers of lost commits are not used again. An incarnation's `first_version` is above the server's
+ *    clock in microseconds, the sequence of versions, and the highest version that the caller has seen. Versions grow
+ *    more slowly than the clock, so it is also above all lost versions.
  * 4. No incarnation starts while a restore is incomplete. `pg_restore` adds a table's primary key after its rows.
- * 5. A fence changes the format in `meta`, and then truncates `incarnation` (decision 33). That waits for every transaction
- *    that has verified its incarnation, and empties the table even for older snapshots. An incarnation is given only to
- *    a caller of the store's format.
+ * 5. To stop all writers, a migration changes the format in `meta`, and then truncates `incarnation` (decision 33).
+ *    That waits for every transaction that has verified its incarnation, and empties the table even for older
+ *    snapshots. An incarnation is given only to a caller of the store's format.
  */
 import * as Literals from "./literals.ts"
 
@@ -28,37 +30,37 @@ const TABLES = ["meta", "incarnation", "data", "hot_keys", "hot_values", "long_k
 
 /**
  * A condition that is true if the server, database or role is configured as read-only, which is how a former primary is
- * kept from writing after a failover. This is unrelated to the fence of a migration. A `SET` that another client left
- * in a pooler's session does not count.
+ * kept from writing after a failover. A `SET` that another client left in a pooler's session does not count.
  */
-export const IS_FENCED_SQL = "(SELECT reset_val = 'on' FROM pg_settings WHERE name = 'default_transaction_read_only')"
+export const IS_SET_READ_ONLY_SQL =
+  "(SELECT reset_val = 'on' FROM pg_settings WHERE name = 'default_transaction_read_only')"
 
-const dataFile = (s: string): string => `pg_relation_filepath(${Literals.text(`${s}.data`)})`
+const dataFile = (schema: string): string => `pg_relation_filepath(${Literals.text(`${schema}.data`)})`
 
 /** Builds the clauses that select the row `i` of `incarnation` if no restart or restore has followed it. */
-export const fromValidIncarnation = (s: string): string =>
-  `FROM ${s}.incarnation i, ${s}.meta m
-    WHERE i.started_at = pg_postmaster_start_time() AND i.meta_xmin = m.xmin AND i.data_file = ${dataFile(s)}`
+export const fromValidIncarnation = (schema: string): string =>
+  `FROM ${schema}.incarnation i, ${schema}.meta m
+    WHERE i.started_at = pg_postmaster_start_time() AND i.meta_xmin = m.xmin AND i.data_file = ${dataFile(schema)}`
 
 /**
  * Builds the clauses that select the row `i` only if `verify_incarnation` would accept `id`. Reads and commits call that
  * function only if they find no row.
  */
-export const fromWritableIncarnation = (s: string, id: string): string =>
-  `${fromValidIncarnation(s)} AND i.id = ${id} AND current_setting('default_transaction_read_only') = 'off'`
+export const fromWritableIncarnation = (schema: string, id: string): string =>
+  `${fromValidIncarnation(schema)} AND i.id = ${id} AND current_setting('default_transaction_read_only') = 'off'`
 
 /**
  * Defines `verify_incarnation`, which returns the first version of an incarnation. It raises a serialization failure if
- * the incarnation has ended or the server is fenced. On a standby it fails because the table is unlogged.
+ * the incarnation has ended or the server is read-only. On a standby it fails because the table is unlogged.
  */
-const verifyFunction = (s: string): string => `
-CREATE FUNCTION ${s}.verify_incarnation(a_id uuid) RETURNS bigint LANGUAGE plpgsql STABLE STRICT AS $$
+const verifyFunction = (schema: string): string => `
+CREATE FUNCTION ${schema}.verify_incarnation(a_id uuid) RETURNS bigint LANGUAGE plpgsql STABLE STRICT AS $$
 DECLARE
   first bigint;
 BEGIN
-  SELECT i.first_version INTO first ${fromValidIncarnation(s)} AND i.id = a_id;
+  SELECT i.first_version INTO first ${fromValidIncarnation(schema)} AND i.id = a_id;
   IF current_setting('default_transaction_read_only') = 'on' THEN
-    IF ${IS_FENCED_SQL} THEN first := NULL; END IF;
+    IF ${IS_SET_READ_ONLY_SQL} THEN first := NULL; END IF;
   END IF;
   IF first IS NULL THEN
     RAISE EXCEPTION 'effect-dgen: the server was restarted, replaced or made read-only, or the store was restored'
@@ -71,14 +73,14 @@ END $$`
  * Defines `advance_version`, which allocates a version of at least `a_min`. Two callers that both set the sequence could
  * move it backwards, so they run one at a time.
  */
-const advanceFunction = (s: string): string => `
-CREATE FUNCTION ${s}.advance_version(a_min bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+const advanceFunction = (schema: string): string => `
+CREATE FUNCTION ${schema}.advance_version(a_min bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   version bigint;
 BEGIN
   PERFORM pg_advisory_xact_lock(${INCARNATION_LOCK});
-  version := nextval(${Literals.text(`${s}.version`)});
-  RETURN CASE WHEN version < a_min THEN setval(${Literals.text(`${s}.version`)}, a_min) ELSE version END;
+  version := nextval(${Literals.text(`${schema}.version`)});
+  RETURN CASE WHEN version < a_min THEN setval(${Literals.text(`${schema}.version`)}, a_min) ELSE version END;
 END $$`
 
 /**
@@ -92,13 +94,13 @@ END $$`
  *
  * Every revision of this body must name the table `meta`, because a layer recognizes a renamed schema by its absence.
  */
-const openFunction = (s: string): string => {
-  const sequence = `${s}.version`
-  const returnCurrent = `SELECT i.id INTO result ${fromValidIncarnation(s)}
+const openFunction = (schema: string): string => {
+  const sequence = `${schema}.version`
+  const returnCurrent = `SELECT i.id INTO result ${fromValidIncarnation(schema)}
     AND m.format = a_format AND i.id IS DISTINCT FROM a_ended AND (SELECT last_value FROM ${sequence}) >= a_highest;
   IF FOUND THEN RETURN result; END IF;`
   return `
-CREATE FUNCTION ${s}.open_incarnation(a_format int, a_store uuid, a_ended uuid, a_highest bigint)
+CREATE FUNCTION ${schema}.open_incarnation(a_format int, a_store uuid, a_ended uuid, a_highest bigint)
 RETURNS uuid LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   result uuid;
@@ -107,24 +109,24 @@ BEGIN
   PERFORM pg_advisory_xact_lock(${INCARNATION_LOCK});
   ${returnCurrent}
   IF ${TABLES.length} > (SELECT count(*) FROM pg_index WHERE indisprimary AND indrelid IN (${
-    TABLES.map((table) => `to_regclass(${Literals.text(`${s}.${table}`)})`).join(", ")
-  })) OR NOT EXISTS (SELECT FROM ${s}.meta WHERE format = a_format AND store = a_store) THEN
+    TABLES.map((table) => `to_regclass(${Literals.text(`${schema}.${table}`)})`).join(", ")
+  })) OR NOT EXISTS (SELECT FROM ${schema}.meta WHERE format = a_format AND store = a_store) THEN
     RETURN NULL;
   END IF;
-  DELETE FROM ${s}.incarnation;
-  INSERT INTO ${s}.incarnation (first_version, id, started_at, meta_xmin, data_file)
-    SELECT ${s}.advance_version(1 + GREATEST((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, a_highest)),
-      gen_random_uuid(), pg_postmaster_start_time(), m.xmin, ${dataFile(s)} FROM ${s}.meta m
+  DELETE FROM ${schema}.incarnation;
+  INSERT INTO ${schema}.incarnation (first_version, id, started_at, meta_xmin, data_file)
+    SELECT ${schema}.advance_version(1 + GREATEST((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, a_highest)),
+      gen_random_uuid(), pg_postmaster_start_time(), m.xmin, ${dataFile(schema)} FROM ${schema}.meta m
     RETURNING id INTO result;
   RETURN result;
 END $$`
 }
 
 /** Returns the statements that create the table and its functions. */
-export const incarnationStatements = (s: string): ReadonlyArray<string> => [
-  `CREATE UNLOGGED TABLE ${s}.incarnation (first_version bigint PRIMARY KEY, id uuid NOT NULL, ` +
+export const incarnationStatements = (schema: string): ReadonlyArray<string> => [
+  `CREATE UNLOGGED TABLE ${schema}.incarnation (first_version bigint PRIMARY KEY, id uuid NOT NULL, ` +
   "started_at timestamptz NOT NULL, meta_xmin xid NOT NULL, data_file text NOT NULL)",
-  verifyFunction(s),
-  advanceFunction(s),
-  openFunction(s)
+  verifyFunction(schema),
+  advanceFunction(schema),
+  openFunction(schema)
 ]

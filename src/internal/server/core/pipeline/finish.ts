@@ -1,7 +1,8 @@
 /**
- * The end of every transaction of the message pipeline (`apply.ts`): the state, the lock and the durable actions are
- * written once for the whole batch. The lock blocks the queue while a locked handler runs outside any transaction.
- * Durable actions are side effects that are stored and retried.
+ * The last step of a transaction that handles messages (`apply.ts`). The handlers have only computed their results.
+ * This step writes the state and the durable actions once for the whole batch, which is cheaper than once for each
+ * message. If the last message has a locked handler, it also acquires the server's lock. If that message has terminated
+ * the server, it deletes the server instead.
  *
  * 1. After the commit, the log lines are written, then the metrics are recorded, then a requested stop takes effect,
  *    and only then are replies delivered. A caller that resumes therefore sees all of them.
@@ -47,7 +48,8 @@ const writeResult = Effect.fnUntracedEager(function*(
   if (server.definition.hasDurableActions) {
     yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
   }
-  // The state is written after the messages' other writes, so that a migration is not blamed for those.
+  // A failure from here on can be blamed on the migration of an outdated state (`isInStateTransfer`). So the messages'
+  // other writes come first, and a failure of theirs ends the attempt here.
   if (tx.failure !== undefined) return yield* abortBody(tx)
   batch.progress.isInStateTransfer = loaded.stored instanceof OutdatedState
   const saved = yield* handled?.terminates === true ? terminate(batch, last.state) : saveState(batch, last, lock)
@@ -60,16 +62,20 @@ const writeResult = Effect.fnUntracedEager(function*(
     { lock, input, data, span: handled!.span, state: saved.state, version: saved.header.version, expiryMillis: 0 }
   const onCommit = () => afterCommit(batch, acquired)
   if (source.kind === "transaction") {
-    // A `callTx` can be rolled back, which removes only the hooks at the end.
+    // This batch is a `callTx`. Rolling it back removes only the hooks at the end of the list, so this one goes last.
     tx.onCommit.push(onCommit)
   } else {
+    // The hook goes first, before those that deliver replies (invariant 1).
     tx.onCommit.unshift(onCommit)
     tx.contendFor(server.keys, "write")
   }
   return { applied, acquired, saved }
 })
 
-/** Creates a lock, and stores its message under the lock unless it is a priority or info message. */
+/**
+ * Creates a lock, and stores its message, so that it can be requeued if the lock is broken. A priority or info message
+ * is never requeued, and has no `toEnvelope`.
+ */
 const acquireLock = ({ server, tx }: Batch, { input, toEnvelope }: Delivery): ServerLock => {
   const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
   if (toEnvelope !== undefined) storeLockedMessage(tx, server.keys, token, asLocked(toEnvelope(tx), input.id))
@@ -98,7 +104,10 @@ const saveState = (batch: Batch, { delivery, state }: AppliedMessage, lock: Serv
 const hasChangedIndexes = ({ indexWriter, loaded }: Batch): boolean =>
   indexWriter !== undefined && indexWriter.indexes !== loaded.header.indexes
 
-/** A lock, an index row, a write of `init` or a deferred reply requires a stored server, even in its initial state. */
+/**
+ * A server that is still in its initial state need not be stored, unless something else refers to it: a lock, an index
+ * row, a write of `init`, or a call that awaits a deferred reply.
+ */
 const needsStoredServer = (batch: Batch, lock: ServerLock | undefined): boolean => {
   if (lock !== undefined || hasChangedIndexes(batch) || batch.loaded.hasInitWrites === true) return true
   return batch.applied.some(({ delivery, reply }) => reply === undefined && delivery.input.caller !== undefined)
@@ -117,5 +126,6 @@ const afterCommit = ({ applied, invoker, server }: Batch, acquired: AcquiredLock
     runForkClean(server.context)(logDebug(`${server.name}: ${text}`, reason))
     stop(server, `${text}. The debug log has its reason`, reason)
   }
+  // A started server stops when it terminates. The instance of a host or a guest does not.
   if (handled?.terminates === true && !server.runsOnHostOrGuest) stopKilled(server)
 }

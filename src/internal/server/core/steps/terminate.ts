@@ -1,11 +1,13 @@
 /**
- * Termination (`DgenServer.terminate`). The commit deletes the server's header, state, index rows, timers and list entry.
+ * Deletes a server whose handler has returned `DgenServer.terminate`, so that a server whose work is done takes no
+ * space. The commit of that message deletes the server's header, state, index rows and timers, and its entry in the
+ * definition's list of servers. A later message to the same tuid finds a new server in its initial state.
  *
- * 1. A call that awaits a deferred reply can no longer get one. It fails with `ServerKilled`, and its idempotency
- *    record is freed.
- * 2. Queued messages, dead letters, durable actions, events and idempotency records remain for the next incarnation. Their
- *    counters and index entries remain too, but only as long as the items themselves. Once the last item is gone, the
- *    server has no keys left.
+ * 1. A call whose handler has deferred its reply can no longer get one. It fails with `ServerKilled`, and its
+ *    idempotency key can be used again.
+ * 2. Queued messages, dead letters, durable actions, events and the other idempotency records remain, also for a new
+ *    server with that tuid. Their counters and index entries remain too, but only as long as the items themselves. Once
+ *    the last item is gone, the server has no keys left.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -35,15 +37,17 @@ export const terminate = Effect.fnUntraced(function*(
   const { keys } = server
   if ((indexWriter ?? loaded.header).indexes !== undefined) yield* deleteIndexRows(tx, keys)
   if (hasStateRows(loaded)) States.of(keys).clear(tx, [])
-  const callers = new CallerSet()
+  const deferredCallers = new CallerSet()
   for (const { key, rawKey } of yield* readDeferredCalls(tx, keys)) {
     tx.clear(rawKey)
-    if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
+    if (key !== undefined) deferredCallers.add({ instance: key[1], id: key[2] })
   }
-  callers.send(tx, Replies.killed)
+  deferredCallers.send(tx, Replies.killed)
+  // Frees the idempotency keys of the calls that still await their reply (invariant 1).
   yield* freeOpen(tx, keys, Replies.killed)
   tx.clear(keys.header)
   SubscriptionsEnded.of(keys).clear(tx, [])
+  // The agenda holds the server's timers, and its alarms: the times at which the server must next be woken.
   const agenda = yield* openAgenda(tx, keys)
   agenda.removeAllTimers()
   if (loaded.stored !== undefined) removeFromList(tx, keys)

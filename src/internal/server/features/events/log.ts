@@ -1,13 +1,15 @@
 /**
- * Appends to event logs and reads them, either for one server or for all servers of a definition (`layout.ts`). An
- * event has an event row in its server's log, and an order row in the definition's index, both keyed by its position in
- * commit order.
+ * Appends the events that servers emit, and reads them in commit order without gaps. A reader follows either the log of
+ * one server, or, like a projection, all servers of a definition. Each event therefore has two rows (`layout.ts`): the
+ * _event row_ in its server's log, and an _order row_ in one index for the whole definition. The key of both is the
+ * event's _position_, the versionstamp that its commit assigns.
  *
  * 1. An append reads nothing, so appends do not conflict. It writes the event row and the order row under the same
  *    position, and changes two keys that waiting readers watch: the log's `head` and the definition's `appendWatch`.
  * 2. An event row and its order row are deleted together, and the events of a log are deleted oldest first
  *    (`removal.ts`). So if a reader finds the event of its cursor, it has missed nothing.
- * 3. A kill stores its position as the log's floor. The events up to it await deletion, and no read returns them.
+ * 3. Killing a server erases its events at once, by storing the kill's position as the log's _floor_. No read returns
+ *    an event up to the floor, and those events are deleted in the background.
  * 4. Every read is limited in rows and in bytes.
  */
 import * as Effect from "effect/Effect"
@@ -119,7 +121,10 @@ export const cursorExpired = (log: EventLogKeys, id: EventId | undefined): Curso
     ...(id === undefined ? {} : { cursor: encodeCursor({ log, id }) })
   })
 
-/** Returns the end of a log's committed events. A transaction cannot read its own events. */
+/**
+ * Returns the key at which a read of the log ends. If this transaction has appended events, their positions are still
+ * unknown and cannot be read, so the read ends at the transaction's snapshot.
+ */
 const committedEnd = (tx: Attempt, log: EventLogKeys): Effect.Effect<Uint8Array> =>
   !tx.hasSet(log.head) ? Effect.succeed(Ranges.endOf(log.events)) : Effect.mapEager(tx.readVersion, (version) => {
     const nextVersion = Buffer.alloc(8)
@@ -129,7 +134,10 @@ const committedEnd = (tx: Attempt, log: EventLogKeys): Effect.Effect<Uint8Array>
 
 const minKey = (a: Uint8Array, b: Uint8Array): Uint8Array => Buffer.compare(a, b) < 0 ? a : b
 
-/** Reads one page of a log. Fails unless the event `after` is stored or is the last one that retention has deleted. */
+/**
+ * Reads one page of a log. Fails with `CursorExpired` if the reader may have missed events: that is, unless the event
+ * `after` is still stored, or is the last one that retention has deleted.
+ */
 export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, query: LogQuery) {
   const { after, isSerializable = false, maxBytes = MAX_READ_BYTES, reverse = false } = query
   const limit = tx.pageSize(query.limit)
@@ -137,10 +145,10 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const afterKey = after === undefined ? undefined : positionKey(prefix, positionOfId(after))
   const logEnd = yield* committedEnd(tx, log)
   const end = reverse && afterKey !== undefined ? minKey(Bytes.keyAfter(afterKey), logEnd) : logEnd
-  // One row shows whether more events follow, and one is the event `after` itself.
+  // Two more rows may be needed: one shows whether more events follow, and one is the event `after` itself.
   const options = { limit: limit + (after === undefined ? 1 : 2), reverse, snapshot: true }
   const mode = isSerializable ? "conflict" : "snapshot"
-  const [floor, marker, firstRows] = yield* allReads([
+  const [floor, lastTrimmed, firstRows] = yield* allReads([
     tx.get(log.floor, mode),
     tx.get(LastTrimmed.prefixOf(log), mode),
     tx.getRange(reverse ? prefix : afterKey ?? prefix, end, options)
@@ -150,7 +158,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const rows = beginsBelowFloor
     ? yield* tx.getRange(Bytes.keyAfter(positionKey(prefix, positionOf(floor))), end, options)
     : firstRows
-  const trimmed = marker === undefined || isBelowFloor(positionOfId(marker), floor) ? undefined : marker
+  const trimmed = lastTrimmed === undefined || isBelowFloor(positionOfId(lastTrimmed), floor) ? undefined : lastTrimmed
   const visible = rows.filter(({ key }) => !isBelowFloor(positionOf(key), floor))
     .map(({ key, value }) => decodeEventRow(log, positionOf(key), value))
   if (after !== undefined) {
@@ -160,6 +168,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const events = yield* loadBodies(tx, visible.slice(0, limit), maxBytes)
   const hasMore = events.length < visible.length
   const includesEnd = reverse ? after === undefined : !hasMore
+  // An append would change a page that includes the end of the log, and each append writes `head`.
   if (isSerializable && includesEnd) tx.addReadConflict(Bytes.singleKeyRange(log.head))
   return { events, hasMore, trimmed } satisfies LogPage as LogPage
 })

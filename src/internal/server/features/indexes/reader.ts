@@ -1,17 +1,18 @@
 /**
- * Completes the entries of an index while it does not cover every server: reads the states of the other servers and
- * computes their keys. Queries use it, and so does an insertion: the check that a server may take a new unique key. An
- * index covers a server whose stored entries are known to match its state.
+ * Keeps queries and unique keys correct while an index is incomplete. Suppose that a unique index of emails is added,
+ * and its backfill, the scan that indexes existing servers, has not reached Ada's server. The stored entries alone
+ * would show her email as free, and a second server could take it.
  *
- * Suppose that a unique index of emails is added, and its backfill, the scan that indexes existing servers, has not
- * reached Ada's server. The entries alone would show her email as free, and a second server could take it.
+ * The reader therefore loads the states of the servers that the index does not _cover_, which means that their entries
+ * may be missing or outdated, and computes their keys. Queries use it, and so does a server that wants a new unique
+ * key. If there are too many such servers, it fails with `IndexNotReady`.
  *
  * Owner: one transaction attempt.
  *
  * 1. The servers that an index does not cover are those with a pending row, which says that they still need indexing,
  *    and those that the backfill has not reached (`storage.ts`). If there are none, the reader makes one round trip and
  *    reads no state.
- * 2. A result is complete, or it contains the holder of a requested unique key: the server that has that key. Otherwise
+ * 2. A result is complete, or it contains the server that has a requested unique key (the key's _holder_). Otherwise
  *    the reader fails.
  * 3. The entries of the index's other versions only suggest which servers to read. But if a server's keys cannot be
  *    computed, those entries are taken as its keys, so that no other server can take them.
@@ -38,7 +39,7 @@ import * as Storage from "./storage.ts"
 /** Number of servers that are read without first looking for the holder of a unique key. */
 const FEW_SERVERS = 256
 
-/** Maximum number of servers that one query or insertion reads. An attempt that has run out of time reduces it. */
+/** Maximum number of servers that one query or check of a key reads. An attempt that has timed out reduces it. */
 const MAX_SERVERS = 5_000
 
 /** Number of entries per version that are examined for the holder of a unique key. */
@@ -61,16 +62,16 @@ const reasonOf = ([table]: Tuple.Tuple): IndexNotReady["reason"] => {
   return table === "skipped" ? "problems" : "unindexed"
 }
 
-/** Reads the first pending rows of an index. `reason` is `undefined` if the index covers every server. */
-export const readPending = (tx: Attempt, server: string, id: string, limit: number, mode: ReadMode) => {
-  const prefix = Tuple.pack(["pending"], Storage.IndexSpace.prefix(tx.prefix, [server, id]))
+/** Reads the first rows that say what still needs indexing. `reason` is `undefined` if every server is covered. */
+export const readPending = (tx: Attempt, definitionName: string, indexId: string, limit: number, mode: ReadMode) => {
+  const prefix = Tuple.pack(["pending"], Storage.IndexSpace.prefix(tx.prefix, [definitionName, indexId]))
   const reads = allReads([
-    Storage.readCatalog(tx, server),
+    Storage.readCatalog(tx, definitionName),
     tx.getRange(prefix, Ranges.endOf(prefix), { limit, snapshot: mode === "snapshot" })
   ])
   return Effect.mapEager(reads, ([catalog, stored]) => {
     const rows = stored.map(({ key }) => unpackOrEmpty(key, prefix))
-    const reason: IndexNotReady["reason"] | undefined = Storage.isActive(catalog, id)
+    const reason: IndexNotReady["reason"] | undefined = Storage.isActive(catalog, indexId)
       ? rows[0] && reasonOf(rows[0])
       : "unregistered"
     return { catalog, reason, tuids: rows.map(([, tuid]) => tuid) }
@@ -110,11 +111,11 @@ export class IndexReader {
   /** Returns the servers that the index does not cover, or fewer if one of `uniqueKeys` has a holder. */
   readUnindexed(uniqueKeys: ReadonlyArray<string>) {
     return Effect.gen({ self: this }, function*() {
-      let list = yield* this.#list(FEW_SERVERS)
+      let list = yield* this.#listUncovered(FEW_SERVERS)
       if (list.tuids === undefined) {
         const holders = yield* this.#readHolders(uniqueKeys)
         if (holders.length > 0) return { servers: holders.filter((server) => server !== "indexed"), isComplete: false }
-        list = yield* this.#list(MAX_SERVERS)
+        list = yield* this.#listUncovered(MAX_SERVERS)
       }
       if (list.tuids === undefined) return yield* this.notReady(list.reason!)
       const servers = list.tuids.length === 0
@@ -124,7 +125,7 @@ export class IndexReader {
     })
   }
 
-  /** Reads one server. Returns `undefined` if it does not exist. */
+  /** Computes the keys of one server. Returns `"indexed"` if the index covers it, and `undefined` if it is missing. */
   readServer(tuid: Tuple.Tuple): Effect.Effect<UnindexedServer | "indexed" | undefined> {
     return Effect.gen({ self: this }, function*() {
       const tx = this.#tx
@@ -162,7 +163,7 @@ export class IndexReader {
   }
 
   /** Lists the servers that the index may not cover. `tuids` is `undefined` if they exceed `max`. */
-  #list(max: number) {
+  #listUncovered(max: number) {
     return Effect.gen({ self: this }, function*() {
       const tx = this.#tx
       const { name } = this.#definition
@@ -176,9 +177,14 @@ export class IndexReader {
         if (versions.length === 0 || versions.includes(id)) return yield* this.notReady(reason)
       }
       if (tuids.length < limit && (reason === "backfill" || reason === "unregistered")) {
-        const last = (yield* Storage.readBackfill(tx, Storage.IndexSpace.at(tx.prefix, [name, id]), "snapshot"))?.last
-        const ahead = yield* ServerList.in(tx.prefix, [name]).range(tx, { after: last && [last], limit, snapshot })
-        tuids.push(...ahead.map(({ key }) => key?.[0]))
+        const lastBackfilled =
+          (yield* Storage.readBackfill(tx, Storage.IndexSpace.at(tx.prefix, [name, id]), "snapshot"))?.last
+        const notBackfilled = yield* ServerList.in(tx.prefix, [name]).range(tx, {
+          after: lastBackfilled && [lastBackfilled],
+          limit,
+          snapshot
+        })
+        tuids.push(...notBackfilled.map(({ key }) => key?.[0]))
       }
       const distinct = new Map(tuids.filter(Array.isArray).map((tuid) => [Bytes.toLatin1(Tuple.pack(tuid)), tuid]))
       return { reason, tuids: tuids.length < limit ? [...distinct.values()] as Array<Tuple.Tuple> : undefined }

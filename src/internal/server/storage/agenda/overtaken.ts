@@ -1,14 +1,15 @@
 /**
- * Keeps a busy server from starving a transaction that the application commits itself, and that depends on a packed
- * agenda: the one row that holds a server's timers, its next wake-up time (the alarm) and its count of idempotency
- * records. Splitting the agenda moves the timers and the count to rows of their own.
+ * Keeps a busy server from making an application's own SQL transaction (`transactWith`) fail again and again.
  *
- * For example, the application sets a timer with `transactWith`. Before its `COMMIT`, the server handles a call with an
- * idempotency key, which changes the agenda's row. The `COMMIT` fails, and so would every retry. The library does not learn
- * the result of a `COMMIT`, so this module polls the rows on which a `transactWith` depends. If another transaction changes
- * one first, it splits these agendas. A row then changes only with its alarm, so that the application's retry succeeds.
+ * A server's timers, its next wake-up time and its count of idempotency records normally share one row, its _agenda_.
+ * Suppose that the application sets a timer with `transactWith`. Before its `COMMIT`, the server handles a call with an
+ * idempotency key, which changes that row. The `COMMIT` fails, and so would every retry.
  *
- * Owner: a task of the tenant layer, of which at most one runs for the first agenda of a `transactWith`.
+ * The cure is to _split_ the agenda: the timers and the count move to rows of their own, so the agenda's row changes
+ * only with the wake-up time. The library does not learn the result of a `COMMIT`. So this module polls the agendas
+ * that a `transactWith` has read, and splits them if another transaction changes one first.
+ *
+ * Owner: a background task of the tenant layer. At most one runs for the first agenda of a `transactWith`.
  *
  * 1. A split changes only who commits first. One that is lost, late or needless costs nothing but time.
  */
@@ -34,6 +35,7 @@ const WATCHED = Symbol.for("effect-dgen/server/watchedAgendas")
 /** The agendas for which a tenant layer is running a task. */
 const agendasWithTask = memoize((_start: TenantStarter) => new Set<string>())
 
+/** Adds an agenda to those that are polled once the `transactWith` has returned its result. */
 export const splitIfOvertaken = (agenda: Agenda): void => {
   const { keys, tx } = agenda
   const watched = tx.getLocal<Map<string, Agenda>>(WATCHED) ?? new Map<string, Agenda>()
@@ -44,15 +46,15 @@ export const splitIfOvertaken = (agenda: Agenda): void => {
   watched.set(keys.prefixString, agenda)
 }
 
-const startWatching = (tx: Attempt, id: string, agendas: ReadonlyArray<Agenda>): void => {
-  const start = Context.get(tx.keyspace.services, CurrentTenantStarter)
-  if (start === undefined || agendasWithTask(start).has(id)) return
-  agendasWithTask(start).add(id)
-  start(agendas, (tenant) =>
+const startWatching = (tx: Attempt, firstServer: string, agendas: ReadonlyArray<Agenda>): void => {
+  const startTask = Context.get(tx.keyspace.services, CurrentTenantStarter)
+  if (startTask === undefined || agendasWithTask(startTask).has(firstServer)) return
+  agendasWithTask(startTask).add(firstServer)
+  startTask(agendas, (tenant) =>
     watchRows(tenant, agendas).pipe(
       Effect.catchCause((cause) => logDebug("failed to split an agenda", cause)),
       Effect.map(() => {
-        agendasWithTask(start).delete(id)
+        agendasWithTask(startTask).delete(firstServer)
       })
     ))
 }
@@ -67,7 +69,7 @@ const watchRows = Effect.fnUntraced(function*(tenant: TenantRuntime, agendas: Re
     runTransaction(tenant, (tx) => allReads(agendas.map(({ keys }) => tx.get(keys.agenda, "snapshot")))),
     (rows) => rows.map(toComparable)
   )
-  const written = agendas.map(({ keys, stored, tx }) => toComparable(tx.applyWrites(keys.agenda, stored)))
+  const afterOwnCommit = agendas.map(({ keys, stored, tx }) => toComparable(tx.applyWrites(keys.agenda, stored)))
   const before = agendas.map(({ stored }) => toComparable(stored))
   // A row is missing in the store if an earlier `transactWith` of the same transaction has created it.
   const hasChanged = (row: string, index: number) => row !== MISSING && row !== before[index]
@@ -75,7 +77,7 @@ const watchRows = Effect.fnUntraced(function*(tenant: TenantRuntime, agendas: Re
     yield* Effect.sleep(millis)
     const rows = yield* read
     if (!rows.some(hasChanged)) continue
-    const hasCommitted = rows.some((row, index) => hasChanged(row, index) && row === written[index])
+    const hasCommitted = rows.some((row, index) => hasChanged(row, index) && row === afterOwnCommit[index])
     if (hasCommitted) return
     yield* Effect.forEach(agendas, ({ keys }) => runTransaction(tenant, (tx) => split(tx, keys)), {
       concurrency: CONCURRENT_SPLITS
