@@ -9,7 +9,7 @@ import { Activity, Workflow } from "effect/workflow"
 import { captureLogs } from "../server/support.ts"
 import { overtake } from "../support/commits.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { atFirst, failOnce, result, resume, test as race } from "./controlled.ts"
+import { atFirst, failOnce, result, resume, runUntilCrash, SHORT_LEASE, test as race } from "./controlled.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -269,6 +269,17 @@ race("terminate lists a request that is sent while it decides", function*() {
   yield* Effect.andThen(interrupt(true), untilTrue(() => log.length === 2))
   const [answer] = yield* overtake(terminate, Effect.andThen(proceed.open, untilTrue(() => log.includes("card"))))
   assert.deepStrictEqual(namesOf(answer), ["card"])
+})
+
+race("terminate ends a success whose replay crashes its process, without another replay", function*() {
+  const log: Array<string> = []
+  const order = (crash: Effect.Effect<never>) => inOrder(onEnd(step(log, "notify", crash)), request(log, "card"))
+  const old = yield* startFlow(order(Effect.never), { shutdownGrace: 0 })
+  yield* Effect.all([start(), untilTrue(() => log.includes("notify")), old.stop, interrupt(true), terminate])
+  yield* runUntilCrash((crash) => crash)
+  const { counts } = yield* startFlow(order(Effect.never), { ...SHORT_LEASE, maxLostRuns: 1 })
+  yield* untilStatus("interrupted")
+  assert.strictEqual(counts.runs, 0)
 })
 
 workflowSuite("refusals", (test) => {

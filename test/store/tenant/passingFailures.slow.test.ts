@@ -149,7 +149,7 @@ describe("tools", NIGHTLY, () =>
   forEachReason("the admin operations", (run) =>
     Effect.gen(function*() {
       yield* seed
-      const { items: [execution] } = yield* Tenant.transact(Admin.workflows.list())
+      const { items: [execution] } = yield* Tenant.transact(Admin.workflows.list({ workflow: "Invoice" }))
       const operations = OPERATIONS as ReadonlyArray<Any>
       for (const operation of operations) {
         if (operation.kind === "mutation") continue
