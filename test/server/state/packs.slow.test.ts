@@ -113,7 +113,7 @@ describe("packed rows", () => {
       const writes = new StateWriteSet(new Uint8Array(0), prefix)
       const { size } = writeValue(writes, makeStoragePlan(Schema.Array(Item)), prefix, undefined, list, [])
       const rows = writes.appliedTo([])
-      const { cost, packs } = writes.toPacked(rows)
+      const { cost, packs } = writes.toRewriteInPacks(rows)
       assert.isBelow(cost / size * DgenServer.STATE_LIMIT_BYTES, 9_700_000, `${prefixBytes}, ${idBytes}`)
       assert.isBelow(Math.max(...packs.map(({ value }) => value.length)), 100_000)
       assert.strictEqual(parseRows(packs, prefix).size, size)

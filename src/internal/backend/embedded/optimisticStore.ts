@@ -1,30 +1,35 @@
 /**
- * In-process optimistic transactions on top of a base store that has only the current value of each key.
- * `MemoryBackend` and `SqliteBackend` share this module.
+ * Gives `MemoryBackend` and `SqliteBackend` their transactions. Their _base store_, a map or a file, has only the
+ * current value of each key. This module adds snapshots, the detection of conflicts, and watches, all in the process.
  *
- * A commit is _pending_ from its conflict check until the backend has _applied_ it to the base store, which is the map
- * or the file. Later transactions read pending writes, so that a series of commits can share one disk sync. That must
- * not expose data that is then lost: if B reads the pending write of A, and A cannot be written, B fails too, even if
- * it is read-only. An _external commit_ is one by another process, and a _directory_ is a tenant's key prefix.
+ * A commit goes through three stages:
+ *
+ * - It is _pending_ (or pre-committed) once it has passed the conflict check. Later transactions already read its
+ *   writes, so that a series of commits can share one disk sync.
+ * - It is _applied_ once the backend has written it to the base store.
+ * - It is acknowledged to its caller once it is durable.
+ *
+ * Reading pending writes must not expose data that is then lost: if B reads the pending write of A, and A cannot be
+ * written, B fails too, even if it is read-only.
  *
  * Owner: one instance per store, used by all fibers of the process. Every method is synchronous, so no locks are
- * needed. The base store contains the applied commits. `#versionStore` contains the pending writes and the old values that
- * active transactions may read. `#conflictLog` contains the commits that active transactions may conflict with.
+ * needed.
  *
  * 1. A commit is checked for conflicts immediately. It is rejected if a commit after its snapshot wrote to one of its
- *    read conflict ranges. Otherwise it is pending, or _pre-committed_: later transactions see its writes, although
- *    they are not durable yet.
+ *    read conflict ranges. Otherwise it is pending.
  * 2. A transaction reads from its snapshot, regardless of later commits (see `snapshots.ts`).
- * 3. A pre-committed transaction is acknowledged when it is durable, or it fails. A read-only transaction is
- *    acknowledged when the data that it read is durable. If pending commits are dropped, every transaction that could
- *    have read them becomes stale, and its next operation fails with `TransactionTooOld`.
- * 4. Even when other processes write to the base store, a transaction sees only one state of it, and never a state from
- *    before its first read. As soon as an external commit is found, the pending commits are _rebased_: ordered after it
- *    and validated again (see `rebase.ts`).
+ * 3. A pending commit is acknowledged when it is durable, or it fails. A read-only transaction is acknowledged when the
+ *    data that it read is durable. If pending commits are dropped, every transaction that could have read them becomes
+ *    stale, and its next operation fails with `TransactionTooOld`.
+ * 4. Other processes can write to the same file (_external_ commits). A transaction still sees only one state of it,
+ *    and never a state from before its first read. As soon as an external commit is found, the pending commits are
+ *    _rebased_: ordered after it and validated again (see `rebase.ts`). An open transaction has then _missed_ the
+ *    changed keys: their values at its snapshot are lost.
  * 5. A large range is cleared as a whole, without reading or retaining its rows. Older snapshots therefore cannot be
  *    served: a read in that range fails with `TransactionTooOld` if its transaction began before the clear was durable.
  * 6. Old values and commits are retained only while an active transaction may need them.
- * 7. A transaction in a directory that does not exist cannot commit, even if it is read-only (`directories.ts`).
+ * 7. A transaction in a tenant whose key prefix (its directory) does not exist cannot commit, even if it is read-only
+ *    (`directories.ts`).
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -75,13 +80,15 @@ const restoredError = (): BackendError =>
 const NO_KEY = new Uint8Array(0)
 
 export class OptimisticStore {
-  /** The version of the latest pre-committed transaction. */
+  /** The version of the latest commit that has passed the conflict check. */
   version: number
   /** The commits that are not yet applied to the base store, oldest first. */
   pending: Array<PendingCommit> = []
   readonly snapshots: Snapshots
   readonly timeline = new StoreTimeline()
+  /** The pending writes, and the old values that active transactions may read. */
   readonly #versionStore: VersionStore
+  /** The commits that active transactions may conflict with. */
   readonly #conflictLog = new ConflictLog()
   readonly #watches: WatchRegistry
   readonly #directories: Directories
@@ -145,7 +152,7 @@ export class OptimisticStore {
       const runRead = <A>(read: () => A) =>
         retryBusy(() => {
           const isFirstRead = transaction.readVersion === undefined
-          this.#prepare(transaction, isFirstRead ? "latest" : "any")
+          this.#catchUpWithExternal(transaction, isFirstRead ? "latest" : "any")
           return Effect.succeed(read())
         })
       return Effect.succeed<DriverTransaction>({
@@ -169,7 +176,7 @@ export class OptimisticStore {
         commit: (request, onPreCommitted) => retryBusy(() => this.#commit(transaction, request, onPreCommitted)),
         close: () => {
           const hadSnapshot = this.snapshots.release(transaction)
-          if (hadSnapshot) this.#trim()
+          if (hadSnapshot) this.#discardUnneededHistory()
         }
       })
     })
@@ -185,7 +192,7 @@ export class OptimisticStore {
   markApplied(): ReadonlyArray<PendingCommit> {
     const commits = this.#takePending()
     this.snapshots.onApplied()
-    this.#trim()
+    this.#discardUnneededHistory()
     return commits
   }
 
@@ -199,7 +206,7 @@ export class OptimisticStore {
   onReplaced(): void {
     this.#directories.clear()
     this.snapshots.expireAll()
-    this.#trim()
+    this.#discardUnneededHistory()
     this.#watches.fireAll()
   }
 
@@ -214,7 +221,7 @@ export class OptimisticStore {
   #dropPending(failure: BackendError, external: ReadonlyArray<ChangeSet>): () => void {
     const commits = this.#takePending()
     this.snapshots.expireAll()
-    this.#trim()
+    this.#discardUnneededHistory()
     return () => {
       const droppedWrites = mergeWrites(commits.map((commit) => commit.writeSet))
       this.#watches.recheck([...external, toChangeSet(droppedWrites)])
@@ -237,7 +244,7 @@ export class OptimisticStore {
    *
    * `"latest"` always looks for new external commits. `"any"` reuses the base store's open snapshot, if it has one.
    */
-  #prepare(transaction: ActiveTransaction, baseSnapshot: "latest" | "any"): void {
+  #catchUpWithExternal(transaction: ActiveTransaction, baseSnapshot: "latest" | "any"): void {
     const shared = this.#shared
     if (shared !== undefined && !this.closed) {
       if (baseSnapshot === "latest") this.#checkExternal(shared)
@@ -288,18 +295,17 @@ export class OptimisticStore {
     const offset = Math.max(0, version - appliedVersion)
     this.version += offset
     this.#versionStore.resetTo(appliedVersion + offset)
-    if (isRewind) return this.#rewind()
+    if (isRewind) return this.#dropPendingAfterRestore()
     const rebase = new Rebase(this.#versionStore, changes, offset)
     try {
       const removed = this.#directories.recordChanges(changes)
-      if (removed.length > 0) return this.#dropRemoved(removed, changes)
+      if (removed.length > 0) return this.#dropPendingAfterRemoval(removed, changes)
       for (const commit of this.pending) rebase.replay(commit)
     } catch (cause) {
       this.#directories.clear()
       return this.#dropPending(cause instanceof BaseStoreBusy ? cause.error : cause as BackendError, [ALL_KEYS])
     }
-    // Open transactions have _missed_ these keys: their values changed, and the old ones were not retained. `revised`
-    // has the keys whose pending values the rebase has changed or discarded.
+    // Open transactions also miss the `revised` keys, whose pending values the rebase has changed or discarded.
     const missed = this.pending.length === 0 ? changes : [...changes, rebase.revised]
     this.pending = rebase.accepted
     this.snapshots.onRebased(rebase, appliedVersion, missed)
@@ -314,7 +320,7 @@ export class OptimisticStore {
   }
 
   /** Drops the pending commits, because they may write to a directory that another process has removed. */
-  #dropRemoved(prefixes: ReadonlyArray<string>, changes: ReadonlyArray<ChangeSet>): () => void {
+  #dropPendingAfterRemoval(prefixes: ReadonlyArray<string>, changes: ReadonlyArray<ChangeSet>): () => void {
     const failPending = this.#dropPending(conflictError("process"), changes)
     return () => {
       failPending()
@@ -332,7 +338,7 @@ export class OptimisticStore {
    * Drops the pending commits after a restore. The returned function first reports the restore (`timeline`), so that
    * the library has dropped its caches before any transaction is retried.
    */
-  #rewind(): () => void {
+  #dropPendingAfterRestore(): () => void {
     const failPending = this.#dropPending(restoredError(), [])
     return () => {
       this.timeline.advance()
@@ -354,7 +360,8 @@ export class OptimisticStore {
     // A watch compares with the value of its key, so it counts as a read.
     const isFirstRead = hasWatches && transaction.readVersion === undefined
     if (isReadOnly && !hasWatches && !hasMissedChanges) this.#assertActive(transaction)
-    else this.#prepare(transaction, isFirstRead ? "latest" : "any")
+    else this.#catchUpWithExternal(transaction, isFirstRead ? "latest" : "any")
+    // Any key of the transaction identifies its tenant (invariant 7).
     const key = transaction.firstKey ?? Bytes.toLatin1(firstKeyOf(request) ?? NO_KEY)
     if (isReadOnly) {
       this.#directories.require(key)
@@ -362,7 +369,7 @@ export class OptimisticStore {
     }
     const reads = request.readConflicts.map(toStringRange)
     if (this.#conflictLog.conflicts(reads, transaction.readVersion ?? this.version)) throw conflictError("transaction")
-    // `#prepare` may have found further external commits.
+    // `#catchUpWithExternal` may have found further external commits.
     if (transaction.missed.length > 0) {
       const readsToRepeat = reads.filter((range) => transaction.hasMissed(range))
       if (!this.snapshots.isUnchanged(readsToRepeat, transaction)) throw conflictError("process")
@@ -377,15 +384,23 @@ export class OptimisticStore {
       this.snapshots.advance(transaction)
     }
     const version = transaction.readVersion ?? this.version
-    const expected = this.#readWatchedValues(request, version)
+    const watchedValues = this.#readWatchedValues(request, version)
     this.snapshots.release(transaction)
     const seesPending = version > this.#versionStore.appliedVersion
     if (seesPending && (transaction.hasReadPending || transaction.dependsOnAllKeys)) {
-      return this.#submit(transaction, request, version, NO_WRITES, transaction.observed, expected, () => {})
+      return this.#addPendingAndWait(
+        transaction,
+        request,
+        version,
+        NO_WRITES,
+        transaction.observed,
+        watchedValues,
+        () => {}
+      )
     }
-    this.#trim()
+    this.#discardUnneededHistory()
     const durable = this.#shared?.awaitDurable(transaction.dependencies, version)
-    this.#armWatches(transaction, request, expected, NO_WRITES)
+    this.#armWatches(transaction, request, watchedValues, NO_WRITES)
     return durable === undefined ? Effect.succeed(toVersionstamp(version)) : Effect.as(durable, toVersionstamp(version))
   }
 
@@ -397,8 +412,8 @@ export class OptimisticStore {
   ): Effect.Effect<Uint8Array, BackendError> {
     const version = this.version + 1
     const writeSet = resolveMutations(request, version, this.#versionStore.latest, this.#versionStore.latestRows)
-    const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
-    const outdatedWatches = this.#findMissedAdds(request, expected)
+    const watchedValues = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
+    const outdatedWatches = this.#findOutdatedWatches(request, watchedValues)
     // Every removal of a tenant writes the key `REMOVALS`.
     const removed = writeSet.writes.has(REMOVALS)
       ? this.#directories.forget((key) => writeSet.writes.has(key))
@@ -407,7 +422,15 @@ export class OptimisticStore {
     this.version = version
     this.#versionStore.addPending(version, writeSet)
     this.snapshots.release(transaction)
-    const commit = this.#submit(transaction, request, version, writeSet, reads, expected, onPreCommitted)
+    const commit = this.#addPendingAndWait(
+      transaction,
+      request,
+      version,
+      writeSet,
+      reads,
+      watchedValues,
+      onPreCommitted
+    )
     if (removed !== undefined) this.#watches.fireWithin(removed)
     for (const watch of outdatedWatches) fireWatch(watch)
     return commit
@@ -417,11 +440,11 @@ export class OptimisticStore {
    * Returns the watches on keys that the commit adds to, and that have changed since its snapshot. The value that the
    * commit writes includes that change, which the transaction has not seen.
    */
-  #findMissedAdds({ mutations, watches }: CommitRequest, expected: ReadonlyArray<OptionalValue>) {
+  #findOutdatedWatches({ mutations, watches }: CommitRequest, watchedValues: ReadonlyArray<OptionalValue>) {
     if (watches.length === 0) return watches
     return watches.filter(({ key }, index) => {
       const isAddedTo = mutations.some((mutation) => mutation.op === "add" && equalsBytes(mutation.key, key))
-      return isAddedTo && !sameValue(expected[index], this.#versionStore.latest(Bytes.toLatin1(key)))
+      return isAddedTo && !sameValue(watchedValues[index], this.#versionStore.latest(Bytes.toLatin1(key)))
     })
   }
 
@@ -431,13 +454,13 @@ export class OptimisticStore {
   }
 
   /** Passes a pending commit to the backend, and waits until it is durable or has failed. */
-  #submit(
+  #addPendingAndWait(
     transaction: ActiveTransaction,
     request: CommitRequest,
     version: number,
     writeSet: ResolvedMutations,
     reads: ReadonlyArray<StringRange>,
-    expected: ReadonlyArray<OptionalValue>,
+    watchedValues: ReadonlyArray<OptionalValue>,
     onPreCommitted: () => void
   ): Effect.Effect<Uint8Array, BackendError> {
     let exit: Effect.Effect<Uint8Array, BackendError> | undefined
@@ -462,7 +485,7 @@ export class OptimisticStore {
     this.#onPreCommit()
     // The callbacks below run synchronously and may commit other transactions or rebase this commit. It was added to
     // the pending commits first, so that they stay in version order.
-    this.#armWatches(transaction, request, expected, writeSet)
+    this.#armWatches(transaction, request, watchedValues, writeSet)
     onPreCommitted()
     trackStackDepth(() => {
       for (const range of writeSet.clears) this.#watches.notifyClear(range, writeSet.writes)
@@ -485,16 +508,16 @@ export class OptimisticStore {
   #armWatches(
     transaction: ActiveTransaction,
     request: CommitRequest,
-    expected: ReadonlyArray<OptionalValue>,
+    watchedValues: ReadonlyArray<OptionalValue>,
     { clears, writes }: ResolvedWrites
   ): void {
     if (request.watches.length === 0) return
     const wasWatching = !this.#watches.isEmpty
     request.watches.forEach((watch, index) => {
       const key = Bytes.toLatin1(watch.key)
-      const found = clears.some((range) => containsKey(range, key)) ? undefined : expected[index]
-      // If an external commit has changed the key since the snapshot, `expected` already has the new value. An armed
-      // watch would never see that change, so it fires now.
+      const found = clears.some((range) => containsKey(range, key)) ? undefined : watchedValues[index]
+      // If an external commit has changed the key since the snapshot, `watchedValues` already has the new value. An
+      // armed watch would never see that change, so it fires now.
       if (transaction.hasMissed(keyRange(key))) fireWatch(watch)
       else this.#watches.arm(watch, writes.has(key) ? writes.get(key) : found)
     })
@@ -504,7 +527,7 @@ export class OptimisticStore {
 
   // --- garbage collection ---
 
-  #trim(): void {
+  #discardUnneededHistory(): void {
     const oldest = Math.min(this.snapshots.oldestVersion(), this.#versionStore.appliedVersion)
     if (oldest === this.version) {
       this.#conflictLog.clear()

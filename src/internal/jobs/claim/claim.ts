@@ -82,7 +82,7 @@ const needsClaimedCount = ({ claims }: JobTypeRuntime, request: ClaimRequest): b
 const firstQueueReads = (runtime: JobTypeRuntime, limit: number): ReadonlyArray<RangeRead> => {
   const { claims: { recentPositions }, keys } = runtime
   const [immediate, scheduled] = firstReads(keys, undefined, firstPageRows(runtime, limit))
-  const markers = ReadyKeys.firstRead(keys, 2 * VISITS)
+  const markers = ReadyKeys.firstRowsRead(keys, 2 * VISITS)
   // The markers directly precede the immediate jobs, so a type without concurrency keys learns that it has none without
   // a further read.
   if (recentPositions.length === 0) return [{ ...immediate!, begin: markers.begin }, scheduled!]

@@ -1,11 +1,14 @@
 /**
- * Walks the concurrency keys round-robin, so that no key starves although a claim, the transaction in which a worker
- * takes due jobs, reads only a few of them.
+ * Lets the concurrency keys take turns. A claim reads only a few of the keys that have due jobs. If every claim began
+ * with the first key, the later ones would starve.
  *
- * A key that may have due jobs has a stored _marker_ in their _level_ (a priority within a _lane_, such as that of new
- * or of retried jobs). The markers of a level sort by the key's hash, and are read as a ring: with the keys A to E, a
- * claim that stopped at C is followed by one that reads D, E, A and so on. The queue of the jobs without a key has its
- * place where the ring closes, so it is served once per round, like a key.
+ * The keys are therefore read as a ring: with the keys A to E, a claim that stopped at C is followed by one that reads
+ * D, E, A and so on. The queue of the jobs without a key has its place where the ring closes, so it is served once per
+ * round, like a key.
+ *
+ * The ring consists of _markers_: stored rows, sorted by the key's hash, that each say that a key may have due jobs
+ * (`storage/readyKeys.ts`). There is one ring for each `Level`: a kind of job (its `lane`, such as new or retried) with
+ * one priority.
  *
  * Owner: one claim. The position outlives it, in the job type's runtime.
  */
@@ -20,7 +23,7 @@ import type { JobScope } from "../definition/model.ts"
 import { ReadyMarkers } from "../storage/readyKeys.ts"
 import type { Marker, QueueVisit } from "./queueVisit.ts"
 
-/** A queue in the ring. The queue of the jobs without a key has no marker. */
+/** One stop on the way around the ring: the queue of a key, or that of the jobs without a key, which has no marker. */
 export interface Stop {
   /** The claim's view of the queue: its due jobs, its running count and its limits. */
   readonly visit: QueueVisit
@@ -44,9 +47,11 @@ export class KeyRing implements Level {
   readonly bounds: Tuple.KeyRange
   readonly #jobScope: JobScope
   readonly #position: Uint8Array
-  /** The parts that have not been read: first that after the position, and then that before it. */
-  #after: Tuple.KeyRange | undefined
-  #before: Tuple.KeyRange | undefined
+  /**
+   * The markers after the starting position are read first, and then those before it. `undefined` once all are read.
+   */
+  #unreadAfter: Tuple.KeyRange | undefined
+  #unreadBefore: Tuple.KeyRange | undefined
 
   /** `position` is the key of the marker after which the walk begins. */
   constructor(jobScope: JobScope, level: Level, position: Uint8Array) {
@@ -56,17 +61,19 @@ export class KeyRing implements Level {
     this.#position = position
     this.bounds = ReadyMarkers.of(jobScope.keys).bounds({ within: levelColumns(level) })
     const next = Bytes.keyAfter(position)
-    this.#after = { begin: next, end: this.bounds.end }
-    this.#before = { begin: this.bounds.begin, end: next }
+    this.#unreadAfter = { begin: next, end: this.bounds.end }
+    this.#unreadBefore = { begin: this.bounds.begin, end: next }
   }
 
+  /** Whether the whole ring has been read. */
   get isComplete(): boolean {
-    return this.#before === undefined
+    return this.#unreadBefore === undefined
   }
 
   /**
-   * Begins the walk at a fraction of the stops that have been read. The first key after a random position would not do, because
-   * a key whose hash closely follows another's would hardly ever be that key.
+   * Moves the start to a random stop (`fraction` is from 0 to 1), for a ring in which no earlier claim has left a
+   * position. Every stop that has been read is equally likely. A random position among the hashes would be unfair: a
+   * key whose hash closely follows another's would hardly ever come first.
    */
   rotate(fraction: number): void {
     this.stops.push(...this.stops.splice(0, Math.floor(fraction * this.stops.length)))
@@ -91,7 +98,7 @@ export class KeyRing implements Level {
     const markers = ReadyMarkers.of(keys)
     const read = (range: Tuple.KeyRange | undefined) =>
       range === undefined ? Effect.succeed([]) : markers.range(tx, { ...range, limit: count + 1, snapshot: true })
-    return Effect.mapEager(allReads([read(this.#after), read(this.#before)]), ([after, before]) => {
+    return Effect.mapEager(allReads([read(this.#unreadAfter), read(this.#unreadBefore)]), ([after, before]) => {
       /** Takes the first rows of a part, and returns the rest of that part. */
       const take = (range: Tuple.KeyRange, rows: typeof after): Tuple.KeyRange | undefined => {
         const taken = rows.slice(0, count)
@@ -103,12 +110,12 @@ export class KeyRing implements Level {
         }
         return taken.length === rows.length ? undefined : { begin: rows[taken.length]!.rawKey, end: range.end }
       }
-      if (this.#after !== undefined) {
-        this.#after = take(this.#after, after)
-        if (this.#after !== undefined) return
+      if (this.#unreadAfter !== undefined) {
+        this.#unreadAfter = take(this.#unreadAfter, after)
+        if (this.#unreadAfter !== undefined) return
         this.stops.push({ visit: visitOf(undefined), marker: undefined, isServed: false })
       }
-      this.#before = take(this.#before!, before)
+      this.#unreadBefore = take(this.#unreadBefore!, before)
     })
   }
 

@@ -1,17 +1,19 @@
 /**
- * Tells claims which queues of concurrency keys may have due jobs. A key that cannot run waits here, and its jobs stay
- * where they are. The design follows QuiCK, Apple's queue of queues on FoundationDB (Lev-Ari et al., SIGMOD 2021). The
- * one queue of the jobs without a key needs none of this, because every claim reads it.
+ * Tells claims which concurrency keys may have due jobs. Each key, such as a customer's id, has its own queue, and a
+ * claim cannot read a million queues to find the few that can run. The design follows QuiCK, Apple's queue of queues on
+ * FoundationDB (Lev-Ari et al., SIGMOD 2021). The queue of the jobs without a key needs none of this, because every
+ * claim reads it.
  *
- * A _claim_ is the transaction in which a worker takes due jobs, and a _run_ lasts from then until the job stops
- * running. A concurrency key (a _key_ below), such as a customer's id, has its own queue and limits. The queue is
- * divided into _lanes_, such as new and retried jobs, and a _level_ is one priority of one lane.
+ * A queue has a _level_ for each kind of job (its `lane`, such as new or retried) and each priority. The jobs stay in
+ * their queue, and only a small row that points to their level changes its form:
  *
- * A _ready marker_ tells claims to visit a level. A _wake entry_ becomes a marker at a given time. A _hold_ keeps the
- * markers of a key that is paused or at a limit, so that claims pass it by.
+ * ```text
+ * wake entry ─── its time comes ──▶ ready marker ─── the key is paused or at a limit ──▶ hold
+ * (due later)                       (claims visit it) ◀── the key may run again ──────── (claims skip it)
+ * ```
  *
  * Invariant 3 prevents a job that no claim finds: a claim sees an empty queue, a producer commits a job and its marker,
- * and the claim then removes that marker.
+ * and the claim then removes that marker. A _run_ of a job lasts from its claim until it stops running.
  *
  * 1. Each level of a key's queue that has a job has a _ready marker_, or a _wake entry_ that is due no later than its
  *    first job, or is listed in the key's _hold_. A marker is only a hint: its level may be empty.
@@ -155,6 +157,7 @@ const restoreMarker = (jobScope: JobScope, concurrencyKey: Tuple.Element, level:
 
 // --- holds ---
 
+/** Hashes the limits per key that the code declares, by which a claim recognizes the holds of another version. */
 const limitsIdOf = ({ maxRunningPerConcurrencyKey, rateLimitPerConcurrencyKey: rate }: JobTypeModel): number =>
   Bytes.hash(`${maxRunningPerConcurrencyKey} ${rate?.limit} ${rate?.windowMillis}`)
 
@@ -234,17 +237,21 @@ const groupRange = (keys: JobKeys): Tuple.KeyRange => {
   return { begin, end: Ranges.endOf(begin) }
 }
 
-/** Returns whether the type has any marker, wake entry or hold. */
+/** Returns whether any concurrency key of the job type has a marker, a wake entry or a hold. */
 export const hasKeys = ({ keys, tx }: JobScope): Effect.Effect<boolean> => {
   const { begin, end } = groupRange(keys)
   return Effect.mapEager(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 }
 
 /**
- * Returns a read of the first rows of the four tables together. Holds and wake entries are often few, and it then also answers
- * `hasKeys`, `restoreDueMarkers` and the search for the first markers.
+ * Returns one range read of the first rows of all four tables, for a claim to prefetch. Holds and wake entries are
+ * often few, so `hasKeys`, `restoreDueMarkers` and the search for the first markers then need no further round trip.
  */
-export const firstRead = (keys: JobKeys, limit: number): RangeRead => ({ ...groupRange(keys), limit, reverse: false })
+export const firstRowsRead = (keys: JobKeys, limit: number): RangeRead => ({
+  ...groupRange(keys),
+  limit,
+  reverse: false
+})
 
 /** Reads the rows of a table, sorted by time, that are due. Returns them and the time of the next row. */
 const readDue = Effect.fnUntraced(function*<K extends Tuple.Tuple>(

@@ -1,25 +1,26 @@
 /**
- * Sleeps until the earliest alarm of a host's servers is due, and fires the due alarms.
- *
- * An alarm is a stored entry with the time at which a server's next timer is due. It lets a timer fire while
- * no process has its server in memory. The alarm index orders the alarms by shard (a group of servers) and time. Firing
- * an alarm makes its server's work run. The placement says which servers and shards belong to this host.
+ * Makes a hosted server's timers fire even while no process has that server in memory. The time of each server's next
+ * timer is stored as an _alarm_, in an index that is sorted by shard (a group of servers) and time. A host's watcher
+ * sleeps until the earliest alarm of its own servers is due, and then fires it, which makes that server run. The
+ * `Placement` says which servers and shards are this host's own.
  *
  * Hosts also cover for each other. Suppose that a timer is due at 12:00:00, and its host stalls just before. The timer
  * would wait until that host recovers or is declared dead. Instead, a host that knows of the alarm finds it still there
- * at 12:00:01, and fires it (3).
+ * at 12:00:01, and fires it (invariant 3).
  *
  * Owner: one watcher per host. Its loop runs in the host's scope.
  *
- * 1. For each shard, the watcher knows a time that is not later than any alarm of this host's servers. It takes that time
- *    from the alarm index, and lowers it for each alarm that it is notified of. It reads the shard when that time has come.
- * 2. A scan reads the first alarm of every shard. It follows each event that can hide a notification, and a poll every
- *    `POLL_MILLIS` if any host has been notified since the last scan. The poll of an idle host therefore costs one read.
- *    A host that fires alarms also scans, at most once per `LATE_MILLIS`, because it is not notified of other hosts' alarms.
- * 3. The watcher checks on the first alarm of another host that it has read in a shard. If that alarm is still there after it
- *    has been due and known for `LATE_MILLIS`, its host is stalled, has a wrong clock or sees another placement. The
- *    watcher then fires the shard's alarms that are so late, for as long as it finds any. A host that works off a backlog
- *    passes the check, so its peers do not read that backlog.
+ * 1. For each shard, the watcher knows a time that is not later than any of its own alarms. It takes that time from the
+ *    index, and lowers it when the host is notified of a new alarm (`wakeAt`). It reads the shard when that time has
+ *    come.
+ * 2. A notification can be missed, so the watcher also _scans_: it reads the first alarm of every shard. It scans when
+ *    the host may have missed one (`requestScan`), and every `POLL_MILLIS` if any host has been notified since the last
+ *    scan. That costs an idle host one read. A host that fires alarms also scans, at most once per `LATE_MILLIS`,
+ *    because it is not notified of other hosts' alarms.
+ * 3. The watcher remembers the first alarm of another host that it has read in a shard. If that alarm is still there
+ *    after it has been due and known for `LATE_MILLIS`, its host is stalled, has a wrong clock or sees another
+ *    placement. The watcher then fires the shard's alarms that are so late, for as long as it finds any. A host that
+ *    works off a backlog removes the remembered alarm in time, so its peers do not read that backlog.
  */
 import * as Array from "effect/Array"
 import * as Clock from "effect/Clock"
@@ -44,6 +45,7 @@ import type { Placement } from "./placement.ts"
 
 const POLL_MILLIS = 30_000
 
+/** How long an alarm may be overdue before another host fires it. */
 const LATE_MILLIS = 1_000
 
 /** Number of alarms in the first read of a shard. It doubles for as long as all of them are due. */
@@ -67,13 +69,13 @@ class ShardAlarms {
   /** No alarm of this host's servers in the shard is due before this time. */
   #dueMillis = Infinity
   /** Where the next read continues in a backlog. */
-  #begin: Uint8Array | undefined
+  #backlogCursor: Uint8Array | undefined
   /** The number of alarms that the last read asked for. */
   #limit = FIRST_READ_ALARMS
   /** An alarm of another host, and the time by which that host should have fired it. */
-  #check: { readonly key: Uint8Array; readonly atMillis: number } | undefined
+  #peerCheck: { readonly key: Uint8Array; readonly atMillis: number } | undefined
   /** Whether the last read found late alarms of another host. */
-  #isHelping = false
+  #isCoveringForPeer = false
 
   constructor(shard: number) {
     this.shard = shard
@@ -85,29 +87,29 @@ class ShardAlarms {
   }
 
   get readAtMillis(): number {
-    return Math.min(this.#dueMillis, this.#check?.atMillis ?? Infinity)
+    return Math.min(this.#dueMillis, this.#peerCheck?.atMillis ?? Infinity)
   }
 
   wakeAt(alarmMillis: number): void {
     if (Math.floor(alarmMillis) > this.#dueMillis) return
     this.#dueMillis = Math.min(this.#dueMillis, alarmMillis)
-    // The new alarm may sort before `#begin`, so the next read starts at the beginning of the shard.
-    this.#begin = undefined
+    // The new alarm may sort before `#backlogCursor`, so the next read starts at the beginning of the shard.
+    this.#backlogCursor = undefined
   }
 
   /** Schedules a check of another host's alarm, unless an earlier one is pending. */
-  checkAt(atMillis: number, { rawKey }: AlarmRow): void {
-    if (atMillis < (this.#check?.atMillis ?? Infinity)) this.#check = { key: rawKey, atMillis }
+  checkPeerAt(atMillis: number, { rawKey }: AlarmRow): void {
+    if (atMillis < (this.#peerCheck?.atMillis ?? Infinity)) this.#peerCheck = { key: rawKey, atMillis }
   }
 
   /** Returns the bounds of the next read. Notifications from now on count for the read after it. */
   beginRead(indexes: IndexKeys, placement: Placement, maxLimit: number) {
     const { begin, end } = shardRange(indexes, this.shard)
     const firstLimit = placement.shards.includes(this.shard) ? FIRST_READ_ALARMS : 1
-    const isBacklog = this.#begin !== undefined || this.#isHelping
+    const isBacklog = this.#backlogCursor !== undefined || this.#isCoveringForPeer
     this.#limit = isBacklog ? Math.min(maxLimit, 2 * this.#limit) : firstLimit
     this.#dueMillis = Infinity
-    return { begin: this.#begin ?? begin, end, limit: this.#limit }
+    return { begin: this.#backlogCursor ?? begin, end, limit: this.#limit }
   }
 
   /** Returns the alarms of a read that this host must fire, and schedules the next read. */
@@ -116,7 +118,7 @@ class ShardAlarms {
     const isOwnShard = placement.shards.includes(this.shard)
     const late = this.#findLate(others, isOwnShard, now)
     const [due, [next]] = Array.span(own, (row) => dueMillisOf(row) <= now)
-    this.#begin = undefined
+    this.#backlogCursor = undefined
     if (next !== undefined) this.wakeAt(dueMillisOf(next))
     // Only a server's host is notified of its next alarm, which may be late too. The shard is therefore read again.
     if (late.length > 0) this.wakeAt(0)
@@ -124,23 +126,23 @@ class ShardAlarms {
     // An alarm of this host can follow a full page.
     if (isFull && isOwnShard && dueMillisOf(last) < Math.floor(this.#dueMillis)) {
       this.#dueMillis = dueMillisOf(last)
-      if (this.#dueMillis <= now) this.#begin = Bytes.keyAfter(last.rawKey)
+      if (this.#dueMillis <= now) this.#backlogCursor = Bytes.keyAfter(last.rawKey)
     }
     return [...late, ...due]
   }
 
-  /** Returns the overdue alarms of other hosts that this host fires for them, and schedules the next check (3). */
+  /** Returns the overdue alarms of other hosts that this host fires for them, and schedules the next check. */
   #findLate(others: ReadonlyArray<AlarmRow>, isOwnShard: boolean, now: number): ReadonlyArray<AlarmRow> {
-    let helps = this.#isHelping
-    if (this.#check !== undefined && this.#check.atMillis <= now) {
-      helps ||= others.length > 0 && Tuple.compareBytes(others[0]!.rawKey, this.#check.key) <= 0
-      this.#check = undefined
+    let isPeerLate = this.#isCoveringForPeer
+    if (this.#peerCheck !== undefined && this.#peerCheck.atMillis <= now) {
+      isPeerLate ||= others.length > 0 && Tuple.compareBytes(others[0]!.rawKey, this.#peerCheck.key) <= 0
+      this.#peerCheck = undefined
     }
-    const [late, [next]] = Array.span(others, (row) => helps && dueMillisOf(row) + LATE_MILLIS <= now)
-    this.#isHelping = late.length > 0
+    const [late, [next]] = Array.span(others, (row) => isPeerLate && dueMillisOf(row) + LATE_MILLIS <= now)
+    this.#isCoveringForPeer = late.length > 0
     if (next === undefined) return late
-    if (helps) this.checkAt(dueMillisOf(next) + LATE_MILLIS, next)
-    else if (isOwnShard) this.checkAt(Math.max(dueMillisOf(next), now) + LATE_MILLIS, next)
+    if (isPeerLate) this.checkPeerAt(dueMillisOf(next) + LATE_MILLIS, next)
+    else if (isOwnShard) this.checkPeerAt(Math.max(dueMillisOf(next), now) + LATE_MILLIS, next)
     return late
   }
 }
@@ -157,12 +159,12 @@ export class AlarmWatcher {
   /** The earliest of the alarms that are being read or fired, which their shards have forgotten meanwhile. */
   #firingMillis = Infinity
   #needsScan = true
-  /** The time of the last scan or poll. */
+  /** The time from which `POLL_MILLIS` is counted. */
   #pollMillis = 0
   /** The time at which fired alarms last led to a scan. */
   #scanAfterFiringMillis = -Infinity
   /**
-   * The stored counts of notifications at the last scan. A poll that finds them unchanged skips the scan. `undefined`
+   * The stored counts of notifications at the last scan. A periodic scan stops if they are unchanged. `undefined`
    * if the index was empty, because the scan then costs only one read too.
    */
   #notificationCounts: string | undefined
@@ -205,10 +207,10 @@ export class AlarmWatcher {
       const step = Effect.flatMap(Clock.currentTimeMillis, (now) => {
         const isPoll = Math.abs(now - this.#pollMillis) >= POLL_MILLIS
         if (isPoll || this.#needsScan) this.#pollMillis = now
-        if (this.#needsScan || (isPoll && gate.tryPoll(POLL_MILLIS))) return this.#read(this.#scan())
+        if (this.#needsScan || (isPoll && gate.tryPoll(POLL_MILLIS))) return this.#runAndReplan(this.#scan())
         const shards = [...this.#shards.values()]
         const due = shards.filter(({ readAtMillis }) => readAtMillis <= now)
-        if (due.length > 0) return this.#read(this.#fireDue(due))
+        if (due.length > 0) return this.#runAndReplan(this.#readAndFire(due))
         for (const { readAtMillis, shard } of shards) if (readAtMillis === Infinity) this.#shards.delete(shard)
         this.#readAtMillis = Math.min(...shards.map(({ readAtMillis }) => readAtMillis))
         const sincePollMillis = Math.abs(now - this.#pollMillis)
@@ -228,7 +230,7 @@ export class AlarmWatcher {
   }
 
   /** Runs a read of the index, after which the loop plans again. A failed read has forgotten due times, so a scan follows it. */
-  #read(read: Effect.Effect<void, BackendError>): Effect.Effect<void, BackendError> {
+  #runAndReplan(read: Effect.Effect<void, BackendError>): Effect.Effect<void, BackendError> {
     return Effect.map(Effect.onError(read, () => Effect.sync(() => this.#needsScan = true)), () => {
       this.#firingMillis = Infinity
       this.#loop?.wake()
@@ -238,11 +240,12 @@ export class AlarmWatcher {
   /** Finds the first alarm of each shard. */
   #scan(): Effect.Effect<void, BackendError> {
     const indexes = this.#indexes
-    const known = this.#needsScan ? undefined : this.#notificationCounts
+    const countsAtLastScan = this.#needsScan ? undefined : this.#notificationCounts
     this.#needsScan = false
     const read = Effect.fnUntraced(function*(tx: Attempt) {
-      const isUnchanged = known !== undefined && known === (yield* readNotificationCounts(tx, indexes))
-      if (isUnchanged) return { counts: known, now: tx.timeMillis, shards: [] }
+      const isUnchanged = countsAtLastScan !== undefined &&
+        countsAtLastScan === (yield* readNotificationCounts(tx, indexes))
+      if (isUnchanged) return { counts: countsAtLastScan, now: tx.timeMillis, shards: [] }
       const shards = yield* readEachShard(tx, indexes, { limit: 1 })
       const counts = shards.length === 0 ? undefined : yield* readNotificationCounts(tx, indexes)
       return { counts, now: tx.timeMillis, shards }
@@ -252,12 +255,12 @@ export class AlarmWatcher {
       for (const [shard, [first]] of shards.entries()) {
         if (first === undefined) continue
         if (this.#placement().shards.includes(shard)) this.#shard(shard).wakeAt(dueMillisOf(first))
-        else this.#shard(shard).checkAt(Math.max(dueMillisOf(first), now) + LATE_MILLIS, first)
+        else this.#shard(shard).checkPeerAt(Math.max(dueMillisOf(first), now) + LATE_MILLIS, first)
       }
     })
   }
 
-  #scanForLateHosts(now: number): void {
+  #requestScanForLatePeers(now: number): void {
     if (this.#placement().shards.length === SHARD_COUNT) return
     if (Math.abs(now - this.#scanAfterFiringMillis) < LATE_MILLIS) return
     this.#scanAfterFiringMillis = now
@@ -265,7 +268,7 @@ export class AlarmWatcher {
   }
 
   /** Reads a page of each of the shards, and fires the due alarms. */
-  #fireDue(shards: ReadonlyArray<ShardAlarms>): Effect.Effect<void, BackendError> {
+  #readAndFire(shards: ReadonlyArray<ShardAlarms>): Effect.Effect<void, BackendError> {
     this.#firingMillis = this.firstAlarmMillis
     const maxLimit = Math.floor(MAX_ALARMS_PER_READ / shards.length)
     const ranges = shards.map((shard) => ({
@@ -282,7 +285,7 @@ export class AlarmWatcher {
       transact(this.#tenant, fireDueAlarms(this.#definition, this.#indexes, keys))
     return Effect.flatMap(runTransaction(this.#tenant, read), (pages) => {
       const due = pages.flatMap(({ isFull, now, rows, shard }) => shard.endRead(rows, isFull, this.#placement(), now))
-      if (due.length > 0) this.#scanForLateHosts(pages[0]!.now)
+      if (due.length > 0) this.#requestScanForLatePeers(pages[0]!.now)
       const keys = due.sort((a, b) => dueMillisOf(a) - dueMillisOf(b)).map(({ rawKey }) => rawKey)
       return Effect.forEach(Array.chunksOf(keys, ALARMS_PER_TRANSACTION), fire, {
         concurrency: "unbounded",

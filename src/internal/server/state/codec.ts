@@ -193,7 +193,7 @@ const makeWriteIn = <A>(plan: StoragePlan): StateCodec<A>["writeIn"] => (tx, pre
   if (writes.isSmall(tx)) return Effect.succeed(applyWrites<A>(tx, writes, shape))
   const applyCheapest = (rows: ReadonlyArray<KeyValue>) => {
     const newRows = writes.appliedTo(unpack(rows, prefix).rows)
-    return applyWrites<A>(tx, cheaperOf(writes, writes.toPacked(newRows)), shape)
+    return applyWrites<A>(tx, cheaperOf(writes, writes.toRewriteInPacks(newRows)), shape)
   }
   const read = previous === undefined ? Effect.succeed([]) : readRows(tx, prefix)
   return Effect.flatMap(read, (rows) => tryCodec("decode", () => applyCheapest(rows)))
@@ -207,8 +207,8 @@ const makeWritePacked =
       if (shape.size <= maxSize) {
         return { stored: toStored(shape, changes.packs), packedState: changes.appliedToPacked(packedState) }
       }
-      const split = previous === undefined ? changes : changes.toSplit(packedState)
-      const writes = split.isSmall(tx) ? split : cheaperOf(split, split.toPacked(split.appliedTo([])))
+      const split = previous === undefined ? changes : changes.toSeparateRows(packedState)
+      const writes = split.isSmall(tx) ? split : cheaperOf(split, split.toRewriteInPacks(split.appliedTo([])))
       return { stored: applyWrites(tx, writes, shape), packedState: undefined }
     }
     const encoded = tryCodec("encode", () => writeValue(changes, plan, prefix, shapeOf(previous), value, []))
@@ -223,11 +223,11 @@ const makeReplaceIn = <A>(plan: StoragePlan): StateCodec<A>["replaceIn"] =>
     const changes = new StateWriteSet(tx.prefix, prefix)
     const shape = yield* tryCodec("encode", () => writeValue(changes, plan, prefix, shapeOf(draft), value, []))
     const rows = changes.appliedTo(draft?.rows ?? [])
-    let writes = draft === undefined ? undefined : changes.toPacked(rows)
+    let writes = draft === undefined ? undefined : changes.toRewriteInPacks(rows)
     if (writes === undefined || !writes.fits(tx)) {
       // Stored packs are among the rows that the difference clears.
       const difference = changes.toDifference(yield* readRows(tx, prefix), rows)
-      writes = difference.isSmall(tx) ? difference : cheaperOf(difference, changes.toPacked(rows))
+      writes = difference.isSmall(tx) ? difference : cheaperOf(difference, changes.toRewriteInPacks(rows))
     }
     const error = checkSize?.(shape.size, writes.fits(tx))
     if (error !== undefined) return yield* error

@@ -1,8 +1,14 @@
 /**
- * Buffers the writes of a state update, so that they reach the transaction only if the whole update is valid. An update
- * that is too large to write row by row is replaced with a rewrite of the whole state in packs, values that each hold
- * many rows (`packs.ts`). The writes can also be applied to a packed state, which is a small state in a single such
- * value.
+ * Buffers the writes of one update of a server's state. An update can prove invalid or too large halfway through, and
+ * must then leave the transaction untouched.
+ *
+ * An update is first computed as changes of single rows. The methods here convert those changes for the two forms in
+ * which many rows share one stored value, a _pack_:
+ *
+ * - A large state is rewritten in several packs if writing each row would exceed the transaction's size limit
+ *   (`packs.ts`).
+ * - A small state can be one pack in the server's header, a `PackedState`, so that a message writes one key
+ *   (`packedState.ts`).
  */
 import {
   KEY_LIMIT_BYTES,
@@ -73,7 +79,7 @@ export class StateWriteSet {
     this.cost += 2 * (this.#keyCost(begin) + this.#keyCost(end))
   }
 
-  /** Adds the writes that remove the changed rows from the stored packs. */
+  /** Adds the writes that remove the changed rows from the stored packs, so that no row is stored twice. */
   evictFrom(packs: ReadonlyArray<Packs.Pack>): void {
     if (packs.length === 0) return
     const remaining = Packs.evict(packs, this.#ranges())
@@ -112,11 +118,14 @@ export class StateWriteSet {
     return repack(packed, this.#writes, this.#prefix.length)
   }
 
-  /** Returns other writes, which create the rows that a packed state has after these writes. */
-  toSplit(packed: PackedState): StateWriteSet {
-    const split = new StateWriteSet(this.#tenantPrefix, this.#prefix)
-    for (const { key, value } of this.appliedTo(unpackState(packed, this.#prefix))) split.set(key, value, [])
-    return split
+  /**
+   * For a state that outgrows its header: returns new writes that store each row of the updated state under its own
+   * key.
+   */
+  toSeparateRows(packed: PackedState): StateWriteSet {
+    const separate = new StateWriteSet(this.#tenantPrefix, this.#prefix)
+    for (const { key, value } of this.appliedTo(unpackState(packed, this.#prefix))) separate.set(key, value, [])
+    return separate
   }
 
   /** Returns other writes, which turn the `stored` rows into `rows` and touch only those that differ. */
@@ -134,7 +143,7 @@ export class StateWriteSet {
   }
 
   /** Returns other writes, which replace the whole state with the ordered `rows`, in packs. */
-  toPacked(rows: ReadonlyArray<KeyValue>): StateWriteSet {
+  toRewriteInPacks(rows: ReadonlyArray<KeyValue>): StateWriteSet {
     const packed = Packs.pack(rows, this.#prefix)
     const rewrite = new StateWriteSet(this.#tenantPrefix, this.#prefix)
     clearSubtree(rewrite, this.#prefix)
@@ -155,6 +164,7 @@ export class StateWriteSet {
     return key.length - this.#tenantPrefix.length + KEY_PREFIX_ALLOWANCE_BYTES
   }
 
+  /** Returns the range of keys that each write covers, without the state's prefix. */
   #ranges(): ReadonlyArray<Packs.SuffixRange> {
     return this.#writes.map(({ end, key }) => {
       const low = Packs.suffixOf(key, this.#prefix)

@@ -1,15 +1,17 @@
 /**
- * A replica is a subscription's copy of the stored rows of a server's state. The transactions of the same tenant layer
- * hand it their writes, so that the subscription can decode the next state without reading the unchanged rows again.
+ * Spares a subscription to a server's state from reading the whole state after each change. A _replica_ is a copy of
+ * the state's stored rows, in memory. The transactions of the same tenant layer hand it their writes, from which it
+ * computes the rows of the next version.
  *
  * It holds bytes and not the server's cached state, for two reasons. A subscriber or a handler could mutate that value.
- * And the cache of a busy server is usually ahead of the header that a subscription has read, or behind it.
+ * And the cache of a busy server is usually ahead of the version that a subscription has read, or behind it.
  *
- * Owner: a feed (`store/watches/feed.ts`), whose loads run one after another.
+ * Owner: the feed that loads the state for its subscribers, one load after another (`store/watches/feed.ts`).
  *
- * 1. Writes are recorded before their commit, which may fail. They are applied only on the way to a version that the
- *    feed has read in the stored header. A version is unique to its transaction attempt, so only committed writes are.
- * 2. If a write is missing, because another process made it or too many were waiting, the feed reads all rows.
+ * 1. Only committed writes are applied, although writes are handed over before their commit, which may fail. Each
+ *    attempt gives the state a unique version, and names the version that it replaces. The replica follows these links
+ *    back from the version in the stored header, so it never reaches a failed attempt.
+ * 2. If a link is missing, because another process made that write or too many were waiting, all rows are read.
  */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../Backend.ts"
@@ -25,8 +27,8 @@ import { type ServerHeader, tryDecode } from "./header.ts"
 import type { ServerKeys } from "./layout.ts"
 import { readState } from "./state.ts"
 
-/** The most memory that the waiting writes of a replica take, and what each takes besides its key and value. */
-const MAX_WAITING_BYTES = 4_000_000
+/** The most memory that the unapplied writes of a replica take, and what each takes besides its key and value. */
+const MAX_UNAPPLIED_BYTES = 4_000_000
 const BYTES_PER_WRITE = 500
 
 /** What one attempt has written to the state that had the version `base`. */
@@ -47,11 +49,11 @@ const toRowChanges = (writes: Overlay): ReadonlyArray<RowChange> =>
 
 export class StateReplica {
   readonly #keys: ServerKeys
-  /** The rows of one version. As a pack, they take about their stored size. */
+  /** The rows of one version. They are encoded into one value, `pack`, which takes about their stored size. */
   #copy: { readonly version: string; readonly pack: Bytes.CompactValue } | undefined
   /** The changes by the version that each creates, oldest first. */
-  readonly #waiting = new Map<string, Change>()
-  #waitingBytes = 0
+  readonly #unapplied = new Map<string, Change>()
+  #unappliedBytes = 0
 
   constructor(keys: ServerKeys) {
     this.#keys = keys
@@ -71,30 +73,31 @@ export class StateReplica {
 
   add(version: string, change: Change): void {
     // Strict mode runs an attempt twice.
-    this.#waitingBytes += change.bytes - (this.#waiting.get(version)?.bytes ?? 0)
-    this.#waiting.set(version, change)
-    if (this.#waitingBytes > MAX_WAITING_BYTES) this.#forgetThrough(version)
+    this.#unappliedBytes += change.bytes - (this.#unapplied.get(version)?.bytes ?? 0)
+    this.#unapplied.set(version, change)
+    if (this.#unappliedBytes > MAX_UNAPPLIED_BYTES) this.#dropChangesUpTo(version)
   }
 
   /** Returns the state that `header` describes. It is decoded anew, so it shares no object with any other. */
   read(definition: Definition, header: ServerHeader) {
+    // A `packedState` is a small state that the header itself contains, so it needs no replica.
     const known = header.packedState === undefined ? this.#advanceTo(header.version) : undefined
     return Effect.map(readState(definition, this.#keys, header, "feed", known), ({ rows, state }) => {
       if (known === undefined) this.#copy = rows && this.#apply(NO_ROWS, rows, header.version)
-      this.#forgetThrough(header.version)
+      this.#dropChangesUpTo(header.version)
       return state
     })
   }
 
   // --- internal ---
 
-  /** Returns the rows of a version, if the waiting changes lead to it. */
+  /** Returns the rows of a version, if the unapplied changes lead to it. */
   #advanceTo(version: string): ReadonlyArray<KeyValue> | undefined {
     if (this.#copy === undefined) return undefined
     const path: Array<Change> = []
     for (let at = version; at !== this.#copy.version; at = path.at(-1)!.base) {
-      if (!this.#waiting.has(at)) return undefined
-      path.push(this.#waiting.get(at)!)
+      if (!this.#unapplied.has(at)) return undefined
+      path.push(this.#unapplied.get(at)!)
     }
     const merged = new Overlay()
     for (const { writes } of path.reverse()) writes.copyTo(merged, Tuple.range([], this.#keys.state))
@@ -107,11 +110,11 @@ export class StateReplica {
     return { version, pack: Bytes.toCompact(Bytes.fromCompact(repack(pack, changes, this.#keys.state.length))) }
   }
 
-  #forgetThrough(version: string): void {
-    for (const [oldest, { bytes }] of this.#waiting) {
-      if (!this.#waiting.has(version)) break
-      this.#waiting.delete(oldest)
-      this.#waitingBytes -= bytes
+  #dropChangesUpTo(version: string): void {
+    for (const [oldest, { bytes }] of this.#unapplied) {
+      if (!this.#unapplied.has(version)) break
+      this.#unapplied.delete(oldest)
+      this.#unappliedBytes -= bytes
     }
   }
 }

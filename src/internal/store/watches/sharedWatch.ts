@@ -1,29 +1,31 @@
 /**
- * Shares one store watch among all fibers of a process that wait for the same key. For example, idle workers wait for
- * the key that announces new jobs. Invariant 1 prevents this sequence: a worker finds no job, another process adds one,
- * and only then does the worker begin to wait, for a change that has already happened.
+ * Shares one store watch among all fibers of a process that wait for the same key, so that a hundred waiting fibers do
+ * not cost a hundred watches. For example, idle workers wait for the key that announces new jobs.
  *
- * It serves the few keys of a job type, through a `WatchLoop`. `store/watches/keyWatcher.ts` serves any number of keys,
- * but cannot take its place. That module's subscribers do not say what they have read, so they are called only after
- * the round trip that renews the watch, and every change costs a transaction. Its keys must also have values, and may
- * have to share a watch or be polled.
+ * A _listener_ reads the key in its own transaction (`beginRead`), and then waits for a different value
+ * (`awaitChange`). That prevents this sequence: a worker finds no job, another process adds one, and only then does the
+ * worker begin to wait, for a change that has already happened.
  *
- * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The _polling fiber_ reads and
- * watches the key. It runs in the runtime's scope and is active only while there are listeners.
+ * Only the few keys of a job type use this module. `keyWatcher.ts` serves any number of keys, but does not know what
+ * its subscribers have read. It can therefore wake them only after a further transaction has renewed the watch. Its
+ * keys must also have values, and may have to share a watch or be polled.
  *
- * 1. A listener passes the value that it observed, and is woken when the key has a different value. A commit of this
- *    process wakes it immediately, and an external commit wakes it through the store's watch. A change between the
- *    listener's read and its registration is not missed.
- * 2. If a new listener and the polling fiber have read different values, either value may be the newer one, so the
- *    polling fiber reads the key again. Waking the listener instead could cause a busy loop. After a lost watch, the
- *    polling fiber's value stays outdated, so every registration would wake the listener.
+ * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. One _watching fiber_ reads
+ * and watches the key. It runs in the runtime's scope and is active only while there are listeners.
+ *
+ * 1. A listener is woken when the key has a different value than it observed. A commit of this process wakes it
+ *    immediately, and an external commit wakes it through the store's watch. A change between the listener's read and
+ *    its registration is not missed.
+ * 2. If a new listener and the watching fiber have read different values, either value may be the newer one, so the
+ *    watching fiber reads the key again. Waking the listener instead could cause a busy loop: after a lost watch, that
+ *    fiber's value stays outdated, so every registration would wake the listener.
  * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
  * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next
  *    reads can then share the round trip that renews the watch.
- * 5. On a backend with `signals`, which reports writes instead of changed values, the key has no value, and there is no
- *    polling fiber. Each listener arms a watch for writes after the snapshot that it has read (its _read version_),
- *    which costs no query. It also watches `counters`, further keys such as the count of finished jobs, so that a
- *    transaction which adds to one of them need not write the key.
+ * 5. A backend that has `signals` can report any write of a key after a given snapshot, without a query. There the key
+ *    has no value, and no watching fiber is needed. Each listener asks for the writes after the version of the snapshot
+ *    that it has read. It does so for the `counters` too, such as the count of finished jobs, so that a transaction
+ *    which adds to one of them need not write the key.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -72,8 +74,8 @@ export class SharedWatch {
   readonly #signalKeys: ReadonlyArray<Uint8Array>
   readonly #listeners = new Set<Listener>()
   readonly #hasListeners = Latch.makeUnsafe(false)
-  /** The key's value when the current watch was armed, and a function that triggers another poll. */
-  #armed: { readonly value: string; readonly poll: () => void } | undefined
+  /** The key's value when the current watch was armed, and a function that makes the fiber read it again. */
+  #currentWatch: { readonly value: string; readonly readAgain: () => void } | undefined
   #stopListening: (() => void) | undefined
   #fiber: Fiber.Fiber<never> | undefined
   #wakeCount = 0
@@ -92,9 +94,10 @@ export class SharedWatch {
 
   /**
    * Returns a function that reads the key. Call this method before the transaction begins, so that no wake-up is
-   * missed. With `signals`, only the read version is needed, and any read brings it. The caller can then save a read by
-   * naming a key that it reads anyway, provided that this read goes to the store and is not answered by a predicted
-   * value.
+   * missed.
+   *
+   * With `signals`, only the snapshot's version is needed, and any read brings it. The caller can then save a read by
+   * naming a key that it reads anyway, provided that this read really goes to the store.
    */
   beginRead(keyReadAnyway = this.#key): (tx: Attempt) => Effect.Effect<ObservedValue> {
     const wakeCount = this.#wakeCount
@@ -130,7 +133,7 @@ export class SharedWatch {
   /** Completes when the key may no longer have the observed value. */
   awaitChange(observed: ObservedValue): Effect.Effect<void> {
     return Effect.andThen(
-      this.#start,
+      this.#startWatchingFiber,
       Effect.callback<void>((resume) => {
         // A `wakeAll` happened after the caller's read began.
         if (this.#wakeCount !== observed.wakeCount) return resume(Effect.void)
@@ -143,7 +146,9 @@ export class SharedWatch {
         this.#listeners.add(listener)
         this.#stopListening ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
         this.#hasListeners.openUnsafe()
-        if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
+        if (this.#currentWatch !== undefined && this.#currentWatch.value !== observed.value) {
+          this.#currentWatch.readAgain()
+        }
         if (observed.version !== undefined) this.#armSignals(listener, observed.version)
         return Effect.sync(() => this.#removeListener(listener))
       })
@@ -186,38 +191,41 @@ export class SharedWatch {
     this.#stopListening = undefined
   }
 
-  get #start(): Effect.Effect<void> {
+  get #startWatchingFiber(): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#fiber !== undefined || this.#target.backend.signals !== undefined) return Effect.void
-      return Effect.map(withCleanContext(Effect.forkIn(this.#run, this.#scope)), (fiber) => {
+      return Effect.map(withCleanContext(Effect.forkIn(this.#watchForever, this.#scope)), (fiber) => {
         this.#fiber = fiber
       })
     })
   }
 
-  get #run(): Effect.Effect<never> {
+  get #watchForever(): Effect.Effect<never> {
     return withWatchLoop(this.#target, (loop) => {
-      let hasWoken = false
-      const poll = Effect.onExit(loop.iterate(this.#poll(loop)), (exit) =>
+      let hasWokenListeners = false
+      const renewWatch = Effect.onExit(loop.iterate(this.#readAndWatch(loop)), (exit) =>
         Effect.sync(() => {
-          const oldValue = loop.hasFired(this.#key) ? this.#armed?.value : undefined
-          this.#armed = undefined
-          hasWoken = this.#wakeIf(({ value }) => value === oldValue)
+          const oldValue = loop.hasFired(this.#key) ? this.#currentWatch?.value : undefined
+          this.#currentWatch = undefined
+          hasWokenListeners = this.#wakeIf(({ value }) => value === oldValue)
           if (Exit.isFailure(exit)) this.wakeAll()
         }))
-      const step = Effect.suspend(() => hasWoken ? poll : Effect.andThen(this.#hasListeners.await, poll))
+      // After a wake-up, the watch is renewed at once, although no listener may be waiting (invariant 4).
+      const step = Effect.suspend(() =>
+        hasWokenListeners ? renewWatch : Effect.andThen(this.#hasListeners.await, renewWatch)
+      )
       return backgroundLoop({ component: "jobs", name: "a job watch", workClass: "delivery" }, step)
     })
   }
 
   /** Reads and watches the key, and wakes the listeners that observed another value. */
-  #poll(loop: WatchLoop): Effect.Effect<void, BackendError> {
+  #readAndWatch(loop: WatchLoop): Effect.Effect<void, BackendError> {
     const read = Effect.flatMap(CurrentAttempt, (tx) => {
       loop.watch(tx, this.#key)
       return this.beginRead()(tx)
     })
     return Effect.map(transact(this.#target, read), ({ value }) => {
-      this.#armed = { value, poll: () => loop.wake() }
+      this.#currentWatch = { value, readAgain: () => loop.wake() }
       this.#wakeIf((observed) => observed.value !== value)
     })
   }

@@ -1,11 +1,11 @@
 /**
- * The part of `Deployment.check` that tests whether new code has a worker for, and can decode, the unfinished jobs,
- * durable actions and elements of persisted queues. It also checks the continuations that they will send. A full scan
- * reads the rows of jobs, because a job that moves between the indexes of its states could be missed there.
+ * The part of `Deployment.check` for jobs. Stored jobs outlive a deploy, so new code that drops a worker or changes a
+ * schema could leave them waiting forever, or fail them.
  *
- * A _durable action_ is a side effect that a server (a durable actor) has requested. It runs as a job, and may first
- * wait in the server's _outbox_. A _continuation_ (`onEnd`) is the message that tells a server how a job has ended. A
- * _dead_ job has failed for good. `dryRun` holds what the new code has registered.
+ * For each job that has not finished, it checks that the new code (`dryRun`) has a worker, can decode the data and
+ * ignores none of its fields. It also checks that the server which is told of the job's end (`onEnd`) accepts that
+ * message. Durable actions and the elements of persisted queues are jobs too, and so get the same checks. Each stored
+ * schedule must still be in the code.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -52,8 +52,12 @@ interface StoredJob {
 
 const nameOf = (element: Tuple.Element): string => typeof element === "string" ? element : formatElement(element)
 
+/** Returns the problems that the new code would have with one job's data. */
 const checkData = Effect.fnUntraced(
-  function*({ dryRun }: Check, { data, id, isDead, next, type }: StoredJob): Effect.fn.Return<Array<Problem>> {
+  function*(
+    { dryRun }: Check,
+    { data, id, isDead, next: nextData, type }: StoredJob
+  ): Effect.fn.Return<Array<Problem>> {
     const action = parseActionJobType(type)
     const name = action?.name ?? nameOf(type)
     const example = nameOf(id)
@@ -69,8 +73,8 @@ const checkData = Effect.fnUntraced(
     const activeKind = action === undefined ? "job" : "durableAction"
     const kind = isDead ? "deadJob" : activeKind
     const [queue] = RegisteredQueues.get(dryRun, type)
-    const ignored: Array<string> = []
-    for (const bytes of next === undefined ? [data] : [data, next]) {
+    const ignoredFields: Array<string> = []
+    for (const bytes of nextData === undefined ? [data] : [data, nextData]) {
       const decoded = decodeData(model, id, bytes)
       if (Result.isFailure(decoded)) {
         const { field, problem } = decoded.failure
@@ -83,14 +87,16 @@ const checkData = Effect.fnUntraced(
       if (action !== undefined) {
         const { payload } = definition!.actions.get(action.tag)!
         // The data of an action's job is a tuple, whose second element is the payload.
-        ignored.push(...describeIgnored(`the payload of ${subject}`, payload, (json as ReadonlyArray<unknown>)[1]))
+        ignoredFields.push(
+          ...describeIgnored(`the payload of ${subject}`, payload, (json as ReadonlyArray<unknown>)[1])
+        )
       } else if (queue !== undefined) {
-        ignored.push(...describeIgnored("the element", queue.schema, decoded.success.element))
+        ignoredFields.push(...describeIgnored("the element", queue.schema, decoded.success.element))
       } else {
-        ignored.push(...describeIgnored(`the data of ${subject}`, model.schema, json))
+        ignoredFields.push(...describeIgnored(`the data of ${subject}`, model.schema, json))
       }
     }
-    return toIgnoredProblems({ kind, name, example }, ignored)
+    return toIgnoredProblems({ kind, name, example }, ignoredFields)
   }
 )
 
@@ -109,7 +115,8 @@ const readJob = (tx: Attempt, type: Tuple.Element, id: Tuple.Element, row: Store
     (data): StoredJob => ({ ...data, type, id, onEnd: row.onEnd, isDead: row.state === "dead" })
   )
 
-const readJobs = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, limit: number, cursor?: string) {
+/** Reads a page of jobs in the order of their ids, so that a job whose state changes meanwhile is not missed. */
+const readJobsById = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, limit: number, cursor?: string) {
   const keys = getJobKeys(tx.prefix, type)
   const page = yield* JobRows.of(keys).page(tx, { cursor, limit })
   const unfinished = page.items.filter(Table.isIntact).filter(({ value }) => value.state !== "finished")
@@ -123,12 +130,16 @@ const readJobs = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, l
   return { jobs, finished: page.items.length - rows.length, next: page.cursor }
 })
 
+/** Reads a page from the index of one state. That skips the finished jobs, but can miss a job whose state changes. */
 const readJobsInState = (state: State) =>
   Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, limit: number, cursor?: string) {
     const page = yield* Effect.orDie(Listing.readPage(genericModel(type), { state, limit, cursor }))
     return { jobs: yield* allReads(page.rows.map(({ id, row }) => readJob(tx, type, id, row))), next: page.cursor }
   })
 
+/**
+ * Reads the durable actions that are not jobs yet, because they wait behind an earlier one in their server's outbox.
+ */
 const readWaitingActions = (tx: Attempt, name: string, limit: number, cursor?: string) =>
   Effect.map(WaitingActions.in(tx.prefix, [name]).page(tx, { cursor, limit }), (page) => ({
     jobs: page.items.filter(Table.isIntact).map(({ value }) => ({ ...value, type: actionJobType(name, value.tag) })),
@@ -137,7 +148,9 @@ const readWaitingActions = (tx: Attempt, name: string, limit: number, cursor?: s
 
 interface JobPage {
   readonly jobs: ReadonlyArray<StoredJob>
+  /** The number of finished jobs that were read and skipped. */
   readonly finished?: number
+  /** The cursor of the next page. */
   readonly next: string | undefined
 }
 
@@ -157,8 +170,10 @@ const scanJobs = <Name>(
   )
 
 const checkType = Effect.fnUntraced(function*(check: Check, type: Tuple.Element) {
+  // The executions of workflows have their own check.
   if (workflowOf(type) !== undefined) return
-  const readers = (yield* check.avoidsFinished(type)) ? UNFINISHED_STATES.map(readJobsInState) : [readJobs]
+  // A check that only samples the jobs uses the indexes if there are many finished ones.
+  const readers = (yield* check.avoidsFinished(type)) ? UNFINISHED_STATES.map(readJobsInState) : [readJobsById]
   for (const reader of readers) yield* scanJobs(check, type, reader)
   const schedules = new Set(RegisteredSchedules.get(check.dryRun, type))
   yield* check.scanRows(

@@ -4,8 +4,6 @@
  *
  * A name is not reused by a replay, by another attempt of `Activity.retry`, or after a timeout or a race has cancelled
  * its first use. An activity that runs again may also call its own nested activities again.
- *
- * A `Frame` says where a fiber runs: in the workflow's function if `call` is `undefined`, and otherwise in an activity.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -24,18 +22,25 @@ const REUSED_ACTIVITY = "is called again, and would return the first result with
 
 const nameOf = (key: string) => fromEventKey(key)[1]
 
-const isReused = ({ call, run: { loop } }: Frame, key: string): boolean => {
+/** `key` identifies the new call's result. `caller` is the activity that makes it, or `undefined` in the function. */
+const isReused = ({ call: caller, run: { loop } }: Frame, key: string): boolean => {
+  // The workflow's function has already received this result, or awaits it.
   if (loop.isKnown(key)) return true
-  const activity = loop.activityOf(key)
-  if (activity === undefined) return false
-  return call === undefined || nameOf(activity) !== nameOf(call.wait.key) || call.nestedKeys.has(key)
+  const earlierCaller = loop.activityOf(key)
+  if (earlierCaller === undefined) return false
+  // An activity has used the name. Only that activity may use it again, and only once each time that it runs.
+  return caller === undefined || nameOf(earlierCaller) !== nameOf(caller.wait.key) || caller.nestedKeys.has(key)
 }
 
 /**
- * Ends a call that has reused a name. In strict mode, that fails the execution. In a compensation or a finalizer, it is
- * that finalizer's death. Otherwise the driver stops the execution, until new code renames the call or an interrupt ends it.
+ * Refuses a call that has reused a name. What follows depends on where the call was made:
+ *
+ * - In strict mode, the execution fails.
+ * - A compensation or a finalizer ends with a defect.
+ * - Other code of an execution that is already ending skips the call, with a warning.
+ * - Otherwise the execution is stopped, until new code renames the call or an interrupt ends it.
  */
-export const reportReuse = ({ call, run }: Frame, problem: string): Effect.Effect<never> => {
+export const refuseReuse = ({ call, run }: Frame, problem: string): Effect.Effect<never> => {
   if (run.owner.isStrict) {
     run.strictFailure ??= problem
     // The fiber waits here until the execution ends, so that a loop does not go on.
@@ -62,12 +67,12 @@ export const reportReuse = ({ call, run }: Frame, problem: string): Effect.Effec
   })
 }
 
-/** Checks a use of the step or the clock at `path`. */
+/** Checks a use of the activity or the clock that has `path` in the history. */
 export const checkReuse = (frame: Frame, path: Path): Effect.Effect<void> => {
   const key = toEventKey(path)
   const isFirstUse = !isReused(frame, key)
   frame.call?.nestedKeys.add(key)
   if (isFirstUse) return Effect.void
   const advice = String(path[1]).startsWith(SLEEP_PREFIX) ? REUSED_CLOCK : REUSED_ACTIVITY
-  return reportReuse(frame, `${formatEvent(key)} ${advice}`)
+  return refuseReuse(frame, `${formatEvent(key)} ${advice}`)
 }

@@ -1,12 +1,14 @@
 /**
- * Implements a workflow's `execute`: starts the execution unless it exists, and waits for its outcome. An ordinary
- * caller watches the stored state. A parent workflow waits for an event instead, so that it can be suspended meanwhile.
+ * Implements a workflow's `execute`: starts the execution unless it exists, and waits for its outcome. How it waits
+ * depends on the caller:
  *
- * A child is started and linked to its parent in one transaction, under the lease of the parent's job. The child's end
- * then wakes the parent. If the child has already finished, the linking transaction tells the parent itself.
+ * - An ordinary caller watches the execution's stored state (`executeRoot`).
+ * - A parent workflow may have to wait for days, so it must be able to suspend. It starts the child and stores a link
+ *   to it in one transaction, under the lease of its own job (`startChild`). The child's end then wakes the parent. If
+ *   the child has already finished, the linking transaction wakes the parent itself.
  *
- * A `Frame` says that the caller is inside a workflow: in its function, or in an activity if it has a `call`. A _salt_
- * is stored with each execution, and the idempotency keys that it sends to other systems derive from it.
+ * Inside a workflow, the fiber has a `Frame`, whose `call` is set in an activity. A replay of the workflow's function
+ * must get the same answers again, so `recorded` and `query` store them in its history.
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -53,13 +55,16 @@ import {
 type Outcome = Workflow.Result<unknown, unknown>
 
 /** One call of `execute`. */
-interface Call {
+interface ExecuteCall {
   /**
    * The store's epoch, which a restore changes, when the call started the execution. Effect calls `execute` again to
    * get the result of a suspended execution. Within one epoch, that must not restart an execution that was removed.
    */
   epoch?: number
-  /** If a restore removes the execution, the call starts it again with this salt, and so the same idempotency keys. */
+  /**
+   * The value from which the execution derives its idempotency keys for other systems. If a restore removes the
+   * execution, the call starts it again with the same salt, so that those systems recognize repeated requests.
+   */
   salt?: string
   /**
    * Whether to ignore the interrupt that Effect sends to the child of an interrupted parent. Effect would also send it
@@ -68,7 +73,7 @@ interface Call {
   readonly ignoresInterrupt?: boolean
 }
 
-export const CurrentCall = optionalReference<Call>("workflows/CurrentCall")
+export const CurrentCall = optionalReference<ExecuteCall>("workflows/CurrentCall")
 
 export const readStatus = (tx: Attempt, address: Address): Effect.Effect<Status> =>
   Effect.map(
@@ -119,9 +124,13 @@ export const awaitStatus = Effect.fnUntraced(function*(engine: Engine, address: 
   }
 }, (wait, engine) => untilClosed(engine)(Effect.scoped(wait)))
 
+/** Whether the execution has finished, or is suspended or stopped. `isFinished` covers only the first. */
 export const isSettled = (state: State): boolean => state.status !== "running"
 
-/** The status after a start. `eager` is set if the starting transaction has also leased the job for this process. */
+/**
+ * The status after a start. `eager` is set if the starting transaction has also leased the execution's job, so that
+ * this process runs it at once.
+ */
 interface Started extends Status {
   readonly eager?: EagerRun
   readonly watch?: Watch
@@ -155,7 +164,7 @@ const awaitStarted = (engine: Engine, address: Address, started: Started, isDone
   return eager === undefined ? read() : Effect.flatMap(eager.ended.await, read)
 }
 
-/** Starts an execution unless it exists. */
+/** A start whose payload is already encoded. `run` starts the execution unless it exists. */
 interface Start {
   readonly run: (tx: Attempt, salt: string, parent?: Address) => Effect.Effect<Started>
   readonly payload: object
@@ -186,8 +195,11 @@ const prepareStart = Effect.fnUntraced(function*(
   return { run, payload: encoded, creation: describeStart(workflow, address, payload, encoded.value) }
 })
 
-/** Starts and links a child. One that the history knows is not started again, because an operator may have removed it. */
-const startChild = (frame: Frame, child: Address, start: Start, isOfFinalizer: boolean): Effect.Effect<void> => {
+/**
+ * Starts and links a child in the parent's next commit. A child that is already in the parent's history is not started
+ * again, because an operator may have removed it.
+ */
+const startChild = (frame: Frame, child: Address, start: Start, isStartedByFinalizer: boolean): Effect.Effect<void> => {
   const { address: parent, calls, history, salt } = frame.run
   const path = ["child", child.workflow, child.id] as const
   // A replay skips finished activities, so their starts must not shift the numbers of the function's operations.
@@ -197,7 +209,8 @@ const startChild = (frame: Frame, child: Address, start: Start, isOfFinalizer: b
   const link = (tx: Attempt) =>
     history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, parent), ({ state }) => {
       const entry = Executions.linkChild(tx, parent, child)
-      if (isOfFinalizer) protect(tx, child)
+      // The end of the parent must not interrupt a child that cleans up after it.
+      if (isStartedByFinalizer) protect(tx, child)
       tx.onCommit.push(() => history.remember(path, entry))
       return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
     })
@@ -220,11 +233,11 @@ const executeRoot = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Status | undefined> {
   const { timeline } = engine.tenant.backend
   const { epoch } = timeline
-  const call = (yield* CurrentCall) ?? {}
-  call.salt ??= chooseSalt(engine.tenant, yield* Effect.context<never>(), start.creation)
-  const { salt } = call
+  const executeCall = (yield* CurrentCall) ?? {}
+  executeCall.salt ??= chooseSalt(engine.tenant, yield* Effect.context<never>(), start.creation)
+  const { salt } = executeCall
   const begin = (tx: Attempt): Effect.Effect<Started> => {
-    if (call.epoch === tx.epoch) return readStatus(tx, address)
+    if (executeCall.epoch === tx.epoch) return readStatus(tx, address)
     return Effect.map(
       start.run(tx, salt),
       (started) => isDone ? watchStarted(tx, address, started) : started
@@ -232,10 +245,10 @@ const executeRoot = Effect.fnUntraced(function*(
   }
   const started = query(engine, "start", address, begin)
   // A repeated call counts as work in progress, and not as a new request.
-  const status = yield* call.epoch === undefined
+  const status = yield* executeCall.epoch === undefined
     ? started
     : Effect.provideService(started, CurrentWork, { gate: engine.tenant.gate })
-  call.epoch = epoch
+  executeCall.epoch = epoch
   if (isDone === undefined) return undefined
   const settled = yield* awaitStarted(engine, address, status, isDone)
   // A restore has removed the execution.
@@ -259,6 +272,7 @@ export const execute = Effect.fnUntraced(function*(
   const address = { workflow: workflow._tag, id }
   const start = yield* prepareStart(engine, workflow, address, payload)
   const frame = yield* withFrame(Effect.succeed)
+  // Only a parent that this fiber is running, in the same tenant, can be linked to its child.
   const isChild = parent !== undefined && detached !== true && ownFrame(engine, frame, addressOf(parent)) !== undefined
   if (!isChild || ownFrame(engine, frame, address) !== undefined) {
     if (frame !== undefined) noteStart(frame, `execute/${address.workflow}/${id}`)

@@ -1,10 +1,14 @@
 /**
- * Finds the children, other executions and elements of queues that an operator's retry keeps, although it repeats the
- * steps that started them. A repeated start finds the old child, whose payload may no longer be
- * right, so the operator must be warned. `cut` is the number of events that the retry keeps, or `undefined` for all.
+ * An operator's retry discards the end of a failed execution's history, and runs those steps again. It does not undo
+ * the work that they have started elsewhere: child workflows, other executions, and elements of a `DurableQueue`.
+ * Suppose that the repeated steps now compute another amount. Their start finds the old child, which still has the old
+ * amount. This module finds such work, so that the operator can be warned.
  *
- * A `key` names an event of the history by its path: `["child", workflow, id]` for a child's result, `["deferred",
- * name]` for an element's result, and `["value", name]` for an operation, such as `execute/Order/<id>#1`.
+ * A `key` names an event of the history by its path:
+ *
+ * - `["child", workflow, id]` is the result of a child.
+ * - `["deferred", name]` is the result of a queue's element.
+ * - `["value", name]` is a recorded operation, such as the start `execute/Order/<id>#1`.
  */
 import * as Effect from "effect/Effect"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
@@ -54,27 +58,34 @@ const toStartedWork = ({ entries }: Recorded, key: string): StartedWork | undefi
 }
 
 /**
- * Returns the work that was started at or after the step `from`. The cut lies before the end of that step, so a start can
- * precede the cut: that of `from` itself if it is a child. One in a parallel branch cannot depend on the result of `from`,
- * so it does not count.
+ * Returns the work that was started at or after the step `from`, at which the retry begins. The retry keeps the first
+ * `keptCount` events, or all if that is `undefined`.
+ *
+ * The kept events end before the result of `from`. So if `from` is itself a child, they can include its start, which
+ * still counts. An earlier start in a parallel branch does not count, because it cannot depend on that result.
  */
 export const listStartedLater = (
   history: Recorded,
   from: string | undefined,
-  cut: number | undefined
+  keptCount: number | undefined
 ): ReadonlyArray<StartedWork> => {
-  if (cut === undefined) return []
+  if (keptCount === undefined) return []
   const { entries, events, stored } = history
   const keys = new Set([...entries.keys(), ...events.map(({ key }) => key)])
   const all = [...keys].flatMap((key) => toStartedWork(history, key) ?? [])
   const isFrom = (key = "") => from !== undefined && key !== "" && nameOf(key) === fitToKey(from)
-  const ownStarts = new Set(all.flatMap(({ result, starts }) => isFrom(result) ? starts : []))
-  const begin = stored.find(({ key }) => ownStarts.has(key))?.index ?? Infinity
-  const earlier = new Set(events.slice(0, cut).filter(({ index }) => index < begin).map(({ key }) => key))
-  return all.filter(({ starts }) => !starts.some((key) => earlier.has(key)))
+  const startsOfFrom = new Set(all.flatMap(({ result, starts }) => isFrom(result) ? starts : []))
+  const fromStartIndex = stored.find(({ key }) => startsOfFrom.has(key))?.index ?? Infinity
+  const earlierKeys = new Set(
+    events.slice(0, keptCount).filter(({ index }) => index < fromStartIndex).map(({ key }) => key)
+  )
+  return all.filter(({ starts }) => !starts.some((key) => earlierKeys.has(key)))
 }
 
-/** A parent that has failed is not told of the end of its children, so their own states decide. Interrupted ones do not go on. */
+/**
+ * Returns the work that may still go on. A parent that has failed is not told of the end of its children, so their own
+ * states are read. An interrupted child does not go on.
+ */
 export const selectUnfinished = Effect.fnUntraced(
   function*(tx: Attempt, { entries }: Recorded, work: ReadonlyArray<StartedWork>) {
     const open = work.filter(({ result }) => result === undefined || !hasSucceeded(entries.get(result)))

@@ -1,7 +1,12 @@
 /**
- * Logs the failures of workflow executions that no caller is known to receive, which would otherwise go unnoticed. The
- * process that commits a failure logs it, once. It knows its own callers and the suspended parents. Callers in other
- * processes are not stored, because that would cost each a commit, so a failure that they receive is logged too.
+ * Helps a run to decide whether to log an execution's failure, and builds the log entry. If an execution was started
+ * with `discard`, for example, nobody receives its failure, which would otherwise go unnoticed.
+ *
+ * The process that commits a failure logs it once, unless it knows that someone awaits the result: a caller of
+ * `execute` in the same engine, or a suspended parent (`Callers`). Callers in other processes are not stored, because
+ * that would cost each a commit, so a failure that they receive is logged too.
+ *
+ * The failures of fibers that the workflow's function has forked are logged separately (`logForkFailures`).
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -19,10 +24,14 @@ import { type Frame, type Run, withFrame } from "./runState.ts"
 
 const childKey = ({ id, workflow }: Address): string => toEventKey(["child", workflow, id])
 
-/** The calls of `execute` that wait in one engine, including those of parents. */
+/**
+ * The calls of `execute` that are waiting in one engine, by the execution that they await. A call has a `frame` if a
+ * workflow has made it.
+ */
 export class Callers {
   readonly #callers = new Map<string, Set<{ readonly frame: Frame | undefined }>>()
 
+  /** Counts the current fiber as a caller of the execution at `address` while `wait` runs. */
   during<A, E, R>(address: Address, wait: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     return withFrame((frame) => {
       const key = childKey(address)
@@ -39,9 +48,10 @@ export class Callers {
   /** Whether a caller or a parent awaits the result. It must run before `tx` wakes the parents, which clears their waits. */
   isAwaited(tx: Attempt, address: Address, parents: ReadonlyArray<Address>): Effect.Effect<boolean> {
     const key = childKey(address)
-    // A parent that still replays does not count, because its history may go on with a timeout that ends this wait.
+    // A parent that still has events to replay does not count, because one may be a timeout that ends this wait.
     const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame?.run.loop.marks.next === undefined)
     if (hasCaller) return Effect.succeed(true)
+    // A suspended parent has stored what it waits for.
     return Effect.map(
       allReads(parents.map(({ id, workflow }) => Waits.in(tx.prefix, [workflow]).get(tx, [id], "snapshot"))),
       (entries) => entries.some((entry) => JSON.stringify(entry?.value ?? []).includes(key))
@@ -50,18 +60,18 @@ export class Callers {
 }
 
 /** The key is left out if the payload, from which it is derived, has a secret. */
-const visibleKey = (workflow: Workflow.Any, state: State | undefined): string | undefined =>
+const visibleIdempotencyKey = (workflow: Workflow.Any, state: State | undefined): string | undefined =>
   hasSecret(workflow.payloadSchema) ? undefined : state?.key
 
 /** Returns the attributes that name an execution in log lines, spans and reports. */
 export const idsOf = (workflow: Workflow.Any, address: Address, state?: State): Record<string, string> => {
-  const key = visibleKey(workflow, state)
+  const key = visibleIdempotencyKey(workflow, state)
   return { workflow: address.workflow, executionId: address.id, ...key !== undefined && { key: sanitizeText(key) } }
 }
 
-/** `cause` must hold decoded errors, whose redacted parts hide themselves. */
+/** Returns the log entry of a failure. `cause` must hold decoded errors, so that their redacted parts are hidden. */
 export const describeFailure = ({ address, lease, owner }: Run, problem: string, cause: Cause.Cause<unknown>) => {
-  const key = visibleKey(owner.workflow, lease.state)
+  const key = visibleIdempotencyKey(owner.workflow, lease.state)
   return {
     text: `${formatAddress(address)}${key === undefined ? "" : `, key ${formatElement(key)}`}: ${problem}`,
     ids: idsOf(owner.workflow, address, lease.state),
@@ -69,11 +79,14 @@ export const describeFailure = ({ address, lease, owner }: Run, problem: string,
   }
 }
 
-/** Whether the failure with which a run ends goes to the `ErrorReporter`. */
+/** Whether the failure with which a run ends goes to the `ErrorReporter`. A defect is reported only once. */
 export const needsReport = (run: Run, cause: Cause.Cause<unknown>): boolean =>
   !isIgnoredCause(cause) && !run.reportedDefects.covers(cause)
 
-/** An error is only a warning, because the function may still join the branch and handle it. */
+/**
+ * Logs the failures of forked fibers that nothing has joined yet. A typed error is only a warning, because the function
+ * may still join the fiber and handle it.
+ */
 export const logForkFailures = (run: Run): Effect.Effect<void> => {
   const { causes } = run.services.forkFailures
   const logs = Array.from(causes.values(), (cause) => {

@@ -1,15 +1,21 @@
 /**
- * Follows the retries of a run's activities, to log their failures and to tell tools which activity keeps failing.
+ * Logs the failed attempts of activities that will be retried, and tells tools which activity keeps failing. Otherwise
+ * an execution that retries a payment for hours would look like one that merely waits.
  *
- * `Activity.retry` runs in the workflow's function, so the engine cannot tell from a failure whether it will be retried.
- * It sees only what follows: a step that records the time, a sleep, and the next attempt. Without a schedule, only the
- * next attempt follows. The step also follows the last failure, so only the other two prove a retry.
+ * `Activity.retry` is ordinary code in the workflow's function, so the engine must infer a retry from the calls that
+ * follow a failure. With a schedule, these are:
  *
- * Owner: the _run_, which is one pass through the workflow's function. Its replay finds the earlier failures again.
+ * - a step that records the time. It also follows the last failure, so it proves no retry.
+ * - a sleep. That step and this sleep are the _backoff_.
+ * - the next attempt. Without a schedule, it is the only call.
+ *
+ * Owner: the run. A later run finds the earlier failures again as it replays them.
  *
  * 1. A failure is logged when its retry becomes certain, unless the run only replays that moment.
- * 2. An activity counts as being retried only while a fiber waits for its retry, so whatever ends that fiber ends the report.
- * 3. The function's fibers take the same operations here in a first run and in a replay.
+ * 2. An activity counts as being retried only while a fiber waits for its retry, so whatever ends that fiber ends the
+ *    report.
+ * 3. This module runs the same effects on the function's fibers in a first run and in a replay, so that it does not
+ *    change their order.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -41,8 +47,9 @@ interface Run {
 
 interface FailedAttempt {
   readonly attempt: number
-  /** The index of the event with which the attempt ended. */
+  /** The index, in the execution's history, of the event with which the attempt ended. */
   readonly position: number
+  /** What tools show of the activity. */
   readonly report: FailingActivity
   readonly isNested: boolean
   needsLog: boolean
@@ -73,11 +80,11 @@ export class Retries {
   hasHadFailing = false
   readonly #run: Run
   /** The activities whose latest attempt has failed, by name. */
-  readonly #failed = new Map<string, FailedAttempt>()
+  readonly #lastFailureByActivity = new Map<string, FailedAttempt>()
   /** The failure that each retry is handling, and the index of the event before its latest wait, by the retry's name. */
   readonly #backoffs = new Map<string, { readonly failed: FailedAttempt | undefined; readonly position: number }>()
-  readonly #failing = new Set<FailingActivity>()
-  #latest: FailedAttempt | undefined
+  readonly #beingRetried = new Set<FailingActivity>()
+  #lastFailure: FailedAttempt | undefined
 
   constructor(run: Run) {
     this.#run = run
@@ -85,7 +92,7 @@ export class Retries {
 
   /** The activity with the most failures among those that have failed more than once and are being retried. */
   get failing(): FailingActivity | undefined {
-    return [...this.#failing].sort((a, b) => b.failures - a.failures)[0]
+    return [...this.#beingRetried].sort((a, b) => b.failures - a.failures)[0]
   }
 
   /** Counts an activity as being retried while `retry` runs. */
@@ -93,10 +100,10 @@ export class Retries {
     if (report === undefined || report.failures < 2) return retry
     return withFinalizer((setFinalizer) => {
       this.hasHadFailing = true
-      this.#failing.add(report)
+      this.#beingRetried.add(report)
       this.#run.owner.requestReport()
       setFinalizer(() => {
-        this.#failing.delete(report)
+        this.#beingRetried.delete(report)
         this.#run.owner.requestReport()
       })
       return retry
@@ -105,10 +112,12 @@ export class Retries {
 
   /** Wraps the wait for a step or a timer, which may be part of a backoff. */
   followBackoff<A>(name: string, wait: Effect.Effect<A>): Effect.Effect<A> {
-    const [, sleep, retry, attempt] = BACKOFF.exec(name) ?? []
-    if (retry === undefined) return wait
-    const failed = sleep === undefined ? this.#findFailure(retry, Number(attempt)) : this.#backoffs.get(retry)?.failed
-    this.#backoffs.set(retry, { failed, position: this.#run.loop.position })
+    const [, sleep, retryName, attempt] = BACKOFF.exec(name) ?? []
+    if (retryName === undefined) return wait
+    const failed = sleep === undefined
+      ? this.#findFailure(retryName, Number(attempt))
+      : this.#backoffs.get(retryName)?.failed
+    this.#backoffs.set(retryName, { failed, position: this.#run.loop.position })
     if (sleep !== undefined) this.#log(failed)
     return this.during(failed?.report, wait)
   }
@@ -122,17 +131,19 @@ export class Retries {
   ): Effect.Effect<AnyExit> {
     if (BACKOFF.test(name)) return this.followBackoff(name, wait)
     const { history, loop } = this.#run
-    const previous = this.#failed.get(name)?.attempt === attempt - 1 ? this.#failed.get(name) : undefined
+    const previous = this.#lastFailureByActivity.get(name)?.attempt === attempt - 1
+      ? this.#lastFailureByActivity.get(name)
+      : undefined
     const isNewNested = isNested && history.get(["step", name, attempt]) === undefined
-    this.#failed.delete(name)
+    this.#lastFailureByActivity.delete(name)
     this.#log(previous)
     const fail = (error: unknown) => {
       const at = history.get(["step", name, attempt])?.at ?? loop.timeMillis
       const report = countFailure(name, error, at, previous?.report)
       const failed = { attempt, position: loop.position, report, isNested, needsLog: !isNested || isNewNested }
-      this.#failed.set(name, failed)
+      this.#lastFailureByActivity.set(name, failed)
       // A failure cancels the activities beside it, which are not the reason for the retry.
-      if (error !== CANCELLED || this.#latest?.position !== loop.position) this.#latest = failed
+      if (error !== CANCELLED || this.#lastFailure?.position !== loop.position) this.#lastFailure = failed
     }
     return Effect.onExitPrimitive(this.during(previous?.report, wait), (exit) => {
       if (exit._tag === "Failure") fail(CANCELLED)
@@ -141,13 +152,16 @@ export class Retries {
   }
 
   /**
-   * A retry need not have the name of its activity. It then handles the latest failure since its previous backoff, because
-   * other steps can follow a failure. The start of a first attempt is unknown, so its failure must have just happened.
+   * Returns the failure that a backoff follows. A retry usually has the name of its activity. If not, this takes the
+   * last failure since the retry's previous backoff, because other steps can come between a failure and its backoff.
+   * The first backoff has no previous one, so its failure must be the latest event.
    */
-  #findFailure(retry: string, attempt: number): FailedAttempt | undefined {
-    const since = this.#backoffs.get(retry)?.position ?? this.#run.loop.position
-    const latest = this.#latest !== undefined && this.#latest.position >= since ? this.#latest : undefined
-    return [this.#failed.get(retry), latest].find((each) => each?.attempt === attempt)
+  #findFailure(retryName: string, attempt: number): FailedAttempt | undefined {
+    const since = this.#backoffs.get(retryName)?.position ?? this.#run.loop.position
+    const latest = this.#lastFailure !== undefined && this.#lastFailure.position >= since
+      ? this.#lastFailure
+      : undefined
+    return [this.#lastFailureByActivity.get(retryName), latest].find((each) => each?.attempt === attempt)
   }
 
   #log(failed: FailedAttempt | undefined): void {

@@ -1,16 +1,26 @@
 /**
- * The part of the SQL function `apply_commit` (`commitFunctions.ts`) that writes the rows of a group of requests. It runs
- * under the lock, once the requests' `statuses`, `has_rejections`, the `commit_version` and the `oldest` version in the log
- * are known. `s` is the quoted schema name, and `a_` marks an argument (`commitGroup.ts`). `i` is the number of a request,
- * `k` a key, `v` a value, and `b` and `e` bound a range.
+ * Generates the SQL that writes the rows of a commit. It is part of the function `apply_commit` (`commitFunctions.ts`),
+ * which commits a group of _requests_, each one transaction of the library. That function already holds the lock and
+ * has checked them for conflicts, so only the writes of the accepted requests may be stored.
+ *
+ * Most keys are rows of the table `data`, and are written with one statement for the whole group. Two kinds of
+ * _special_ key are written one by one:
+ *
+ * - A long key does not fit in the index of `data`, and is stored in `long_keys`.
+ * - A _hot_ key is rewritten so often that its dead row versions would slow down every lookup in `data`. Its value is
+ *   stored in `hot_values` (`hotValues.ts`).
+ *
+ * `apply_commit` provides `statuses` (one for each request), `has_rejections`, `commit_version`, `oldest` (the oldest
+ * version in the conflict log) and its arguments, which begin with `a_`. The rows of the queries have the columns `i`
+ * (the request's number), `k` (key), `v` (value), and `b` and `e` (begin and end of a range).
  *
  * 1. The order is: range clears, the last set or clear of each key, and the sum of each key's atomic adds.
- * 2. The client has merged the writes for the case that all requests are accepted. Otherwise they are merged again here.
+ * 2. The client has merged the writes for the case that all requests are accepted. Otherwise they are merged again
+ *    here.
  * 3. A step that has dealt with a write replaces its key with NULL, and the later steps skip it.
- * 4. A _special_ key never reaches the statements on `data`. It is too long for the index, or it is _hot_: rewritten so
- *    often that its value is in `hot_values` (`hotValues.ts`). A key becomes hot only after all writes. The variable
- *    `a_has_special_keys` is true if the group or one of its partitions may have a special key.
- * 5. Every write to `data` counts the index entries that it visits, so no key collects dead rows unnoticed.
+ * 4. A special key never reaches the statements on `data`. A key becomes hot only after all writes.
+ *    `a_has_special_keys` is true if the group or one of its partitions (normally tenants) may have a special key.
+ * 5. Every write to `data` measures how many dead versions its key has, so no key that should become hot is missed.
  */
 import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
 import { deleteHotValues, fromHotRow, HOT_INDEX_ENTRIES, writeHot } from "./hotValues.ts"
@@ -21,22 +31,22 @@ import { longKeysBetween } from "./readFunctions.ts"
  * Defines `write_long_key`, which sets or deletes one key in `long_keys`, the table of the keys that are too long for
  * the index of `data`.
  */
-const writeLongKeyFunction = (s: string): string => `
-CREATE FUNCTION ${s}.write_long_key(a_key bytea, a_value bytea, a_is_add boolean) RETURNS void LANGUAGE plpgsql AS $$
+const writeLongKeyFunction = (schema: string): string => `
+CREATE FUNCTION ${schema}.write_long_key(a_key bytea, a_value bytea, a_is_add boolean) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   key_prefix bytea := substring(a_key FOR ${MAX_INDEXED_KEY_BYTES});
   old bytea;
 BEGIN
-  DELETE FROM ${s}.long_keys WHERE prefix = key_prefix AND key = a_key RETURNING value INTO old;
+  DELETE FROM ${schema}.long_keys WHERE prefix = key_prefix AND key = a_key RETURNING value INTO old;
   IF a_value IS NOT NULL THEN
-    INSERT INTO ${s}.long_keys (prefix, digest, key, value) VALUES (key_prefix, sha256(a_key), a_key,
-      CASE WHEN a_is_add THEN ${s}.add_bytes(COALESCE(old, ''), a_value) ELSE a_value END);
+    INSERT INTO ${schema}.long_keys (prefix, digest, key, value) VALUES (key_prefix, sha256(a_key), a_key,
+      CASE WHEN a_is_add THEN ${schema}.add_bytes(COALESCE(old, ''), a_value) ELSE a_value END);
   END IF;
 END $$`
 
 /** Defines `add_bytes`, a wrapping little-endian addition whose result has the operand's length. */
-const addBytesFunction = (s: string): string => `
-CREATE FUNCTION ${s}.add_bytes(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+const addBytesFunction = (schema: string): string => `
+CREATE FUNCTION ${schema}.add_bytes(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE
   sum int := 0;
 BEGIN
@@ -48,7 +58,7 @@ BEGIN
 END $$`
 
 /** The variables of `applyWrites`. The first four are its results, for the commit's row in the conflict log. */
-export const writeVariables = (s: string): string => `
+export const writeVariables = (schema: string): string => `
   written_keys bytea[];
   cleared_begins bytea[];
   cleared_ends bytea[];
@@ -57,7 +67,7 @@ export const writeVariables = (s: string): string => `
   write_number int;
   hot_row tid;
   current_key bytea;
-  data_index regclass := to_regclass(${Literals.text(`${s}.data_pkey`)});
+  data_index regclass := to_regclass(${Literals.text(`${schema}.data_pkey`)});
   visited bigint;
   visited_before bigint;`
 
@@ -80,12 +90,12 @@ const FILL_VERSIONSTAMPS = `
   END IF;`
 
 /** Builds the step that leaves each key at most one set or clear and one add, and none of a rejected request. */
-const mergeWrites = (s: string, applied: number): string => `
+const mergeWrites = (schema: string, applied: number): string => `
   IF has_rejections THEN
     SELECT array_agg(w.k), array_agg(w.v) INTO a_write_keys, a_write_values FROM (SELECT DISTINCT ON (w.k) w.k, w.v
       FROM unnest(a_write_requests, a_write_keys, a_write_values) WITH ORDINALITY w (i, k, v, n)
       WHERE statuses[w.i] = ${applied} ORDER BY w.k, w.n DESC) w;
-    SELECT array_agg(w.k), array_agg(w.v) INTO a_add_keys, a_add_operands FROM (SELECT w.k, ${s}.sum_bytes(w.v) v
+    SELECT array_agg(w.k), array_agg(w.v) INTO a_add_keys, a_add_operands FROM (SELECT w.k, ${schema}.sum_bytes(w.v) v
       FROM unnest(a_add_requests, a_add_keys, a_add_operands) w (i, k, v) WHERE statuses[w.i] = ${applied} GROUP BY w.k) w;
   ELSIF a_overwritten IS NOT NULL OR a_sums IS NOT NULL THEN
     FOREACH write_number IN ARRAY COALESCE(a_overwritten, '{}') LOOP a_write_keys[write_number] := NULL; END LOOP;
@@ -95,13 +105,15 @@ const mergeWrites = (s: string, applied: number): string => `
   written_keys := array_remove(a_write_keys || a_add_keys, NULL);`
 
 /** Builds the step that clears ranges. It spares the rows that are then set, so that they stay hot. */
-const clearRanges = (s: string, applied: number): string => `
+const clearRanges = (schema: string, applied: number): string => `
   IF a_clear_requests IS NOT NULL THEN
     WITH c AS (SELECT w.b, w.e FROM (SELECT unnest(a_clear_requests) i, unnest(a_clear_begins) b, unnest(a_clear_ends) e) w
         WHERE statuses[w.i] = ${applied}),
-      short_rows AS (DELETE FROM ${s}.data d USING c WHERE d.key >= c.b AND d.key < c.e
-        AND d.key NOT IN (SELECT w.k FROM ${WRITES} w WHERE w.k IS NOT NULL AND w.v IS NOT NULL) ${deleteHotValues(s)}),
-      long_rows AS (DELETE FROM ${s}.long_keys d USING c WHERE ${longKeysBetween("c.b", "c.e")})
+      short_rows AS (DELETE FROM ${schema}.data d USING c WHERE d.key >= c.b AND d.key < c.e
+        AND d.key NOT IN (SELECT w.k FROM ${WRITES} w WHERE w.k IS NOT NULL AND w.v IS NOT NULL) ${
+  deleteHotValues(schema)
+}),
+      long_rows AS (DELETE FROM ${schema}.long_keys d USING c WHERE ${longKeysBetween("c.b", "c.e")})
     SELECT array_agg(c.b), array_agg(c.e) INTO cleared_begins, cleared_ends FROM c;
   END IF;`
 
@@ -110,24 +122,24 @@ const clearRanges = (s: string, applied: number): string => `
  * numbers in that order. A cleared hot key keeps its row, as a _tombstone_. A commit to several partitions leaves none,
  * because the trimming of one partition's log, which deletes them, does not hold the locks of the others.
  */
-const writeSpecialKeys = (s: string): string => {
+const writeSpecialKeys = (schema: string): string => {
   const write = (key: string, value: string, { isAdd }: { readonly isAdd: boolean }) => {
     // A set of the same key may have moved the row of an add.
     const row = isAdd ? "NULL" : "hot_row"
-    const newValue = isAdd ? `${s}.add_bytes(COALESCE(u.value, ''), ${value})` : value
+    const newValue = isAdd ? `${schema}.add_bytes(COALESCE(u.value, ''), ${value})` : value
     return `
-      IF length(${key}) > ${MAX_INDEXED_KEY_BYTES} THEN PERFORM ${s}.write_long_key(${key}, ${value}, ${isAdd});
+      IF length(${key}) > ${MAX_INDEXED_KEY_BYTES} THEN PERFORM ${schema}.write_long_key(${key}, ${value}, ${isAdd});
       ELSE
-        ${writeHot(s, key, row, newValue, "commit_version", "oldest")};
+        ${writeHot(schema, key, row, newValue, "commit_version", "oldest")};
         IF ${value} IS NULL THEN tombstones := array_append(tombstones, ${key}); END IF;
       END IF;
       ${key} := NULL;`
   }
   return `
   FOR write_number, hot_row IN SELECT w.n::int, r.ctid FROM unnest(a_write_keys || a_add_keys) WITH ORDINALITY w (k, n)
-    LEFT JOIN LATERAL (SELECT h.ctid ${fromHotRow(s, "w.k", "h.generation >= oldest")}) r ON true
+    LEFT JOIN LATERAL (SELECT h.ctid ${fromHotRow(schema, "w.k", "h.generation >= oldest")}) r ON true
     WHERE r.ctid IS NOT NULL OR length(w.k) > ${MAX_INDEXED_KEY_BYTES}
-      OR (SELECT true FROM ${s}.hot_keys h WHERE h.key = w.k) ORDER BY w.n
+      OR (SELECT true FROM ${schema}.hot_keys h WHERE h.key = w.k) ORDER BY w.n
   LOOP
     IF write_number <= cardinality(a_write_keys) THEN
       ${write("a_write_keys[write_number]", "a_write_values[write_number]", { isAdd: false })}
@@ -137,7 +149,7 @@ const writeSpecialKeys = (s: string): string => {
     END IF;
   END LOOP;
   IF cardinality(a_partitions) > 1 THEN
-    PERFORM ${s}.delete_tombstones(tombstones, commit_version);
+    PERFORM ${schema}.delete_tombstones(tombstones, commit_version);
     tombstones := NULL;
   END IF;`
 }
@@ -147,11 +159,11 @@ const writeSpecialKeys = (s: string): string => {
  * that should become hot. SQL cannot see dead rows, but PostgreSQL's statistics count the index entries that the search
  * for an existing row visits.
  */
-const upsert = (s: string, rows: string, newValue: string): string => {
+const upsert = (schema: string, rows: string, newValue: string): string => {
   const visitedEntries = "pg_stat_get_xact_tuples_returned(data_index)"
   return `
     visited_before := ${visitedEntries};
-    FOR current_key, visited IN INSERT INTO ${s}.data AS d (key, value)
+    FOR current_key, visited IN INSERT INTO ${schema}.data AS d (key, value)
       SELECT w.k, w.v FROM ${rows} w WHERE w.k IS NOT NULL AND w.v IS NOT NULL
       ON CONFLICT (key) DO UPDATE SET value = ${newValue} RETURNING d.key, ${visitedEntries}
     LOOP
@@ -160,26 +172,26 @@ const upsert = (s: string, rows: string, newValue: string): string => {
     END LOOP;`
 }
 
-/** Builds the steps that apply the writes of the requests whose status is `applied`. */
-export const applyWrites = (s: string, applied: number): string => `
-  ${FILL_VERSIONSTAMPS} ${mergeWrites(s, applied)} ${clearRanges(s, applied)}
-  IF a_has_special_keys THEN ${writeSpecialKeys(s)}
+/** Builds the steps that apply the writes of the requests whose status is `applied`. `schema` is already quoted. */
+export const applyWrites = (schema: string, applied: number): string => `
+  ${FILL_VERSIONSTAMPS} ${mergeWrites(schema, applied)} ${clearRanges(schema, applied)}
+  IF a_has_special_keys THEN ${writeSpecialKeys(schema)}
   END IF;
   IF array_position(a_write_values, NULL) IS NOT NULL THEN
-    DELETE FROM ${s}.data d WHERE d.key = ANY (ARRAY(SELECT w.k FROM ${WRITES} w WHERE w.v IS NULL));
+    DELETE FROM ${schema}.data d WHERE d.key = ANY (ARRAY(SELECT w.k FROM ${WRITES} w WHERE w.v IS NULL));
   END IF;
-  IF a_write_keys IS NOT NULL THEN ${upsert(s, WRITES, "excluded.value")}
+  IF a_write_keys IS NOT NULL THEN ${upsert(schema, WRITES, "excluded.value")}
   END IF;
-  IF a_add_keys IS NOT NULL THEN ${upsert(s, ADDS, `${s}.add_bytes(d.value, excluded.value)`)}
+  IF a_add_keys IS NOT NULL THEN ${upsert(schema, ADDS, `${schema}.add_bytes(d.value, excluded.value)`)}
   END IF;
   IF new_hot_keys IS NOT NULL THEN
-    PERFORM ${s}.make_hot(k, commit_version) FROM unnest(new_hot_keys) k;
+    PERFORM ${schema}.make_hot(k, commit_version) FROM unnest(new_hot_keys) k;
     a_has_special_keys := true;
   END IF;`
 
 /** Returns the statements that create the functions that `applyWrites` needs. */
-export const writeStatements = (s: string): ReadonlyArray<string> => [
-  addBytesFunction(s),
-  `CREATE AGGREGATE ${s}.sum_bytes(bytea) (sfunc = ${s}.add_bytes, stype = bytea)`,
-  writeLongKeyFunction(s)
+export const writeStatements = (schema: string): ReadonlyArray<string> => [
+  addBytesFunction(schema),
+  `CREATE AGGREGATE ${schema}.sum_bytes(bytea) (sfunc = ${schema}.add_bytes, stype = bytea)`,
+  writeLongKeyFunction(schema)
 ]

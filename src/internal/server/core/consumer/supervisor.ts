@@ -1,30 +1,38 @@
 /**
- * The restart supervisor of started and hosted servers. It runs a server's turns and delays the turn after a failure.
+ * Runs a server's _turns_, each of which is one batch with its side effects, and delays the next turn after a failure.
  *
- * A turn is one batch with its side effects. A message that crashes stays queued, so without a delay it would be
- * retried in a tight loop. But the delay also holds up the messages behind it, so it can end early. The store's epoch
- * changes when the store may have lost commits, as after a failover.
+ * A message that crashes stays queued, so without a delay it would be retried in a tight loop. The delays come from the
+ * server's `restart` schedule. But a delay also holds up the messages behind the failed one, so it ends as soon as
+ * waiting has become pointless, for example because an operator has removed that message.
  *
- * Owner: the server's consumer, or its activation on a host. The owner runs one turn or recovery at a time.
+ * Owner: the consumer of a started server, or the host that has loaded a hosted one. It runs one `turn` or `recover` at
+ * a time.
  *
- * 1. Each failed turn advances the restart schedule. A turn also fails if its locked handler (which runs outside a
- *    transaction while the queue is blocked) crashed and the message was requeued.
- * 2. A successful turn resets the schedule.
- * 3. When the message that failed leaves the queue, the schedule is reset and the delay ends. This covers a message
- *    that any consumer dead-letters or handles, and one that an operator removes. New messages do not end the delay.
- * 4. The delay ends when the server stops.
- * 5. A message whose locked handler crashed returns to the tail of the queue, so several such messages fail one after another.
- *    Only the first failure of each delivery attempt advances the schedule. The others repeat its delay.
- * 6. Two locked servers that call each other with `callTx` both release their locks. A random addition to the delay
+ * The schedule:
+ *
+ * 1. Each failed turn advances it. A turn also fails if its locked handler crashed and the message was requeued.
+ * 2. A successful turn resets it.
+ *
+ * A delay ends early:
+ *
+ * 3. When the failed message leaves the queue, because any consumer dead-letters or handles it, or an operator removes
+ *    it. This also resets the schedule. New messages do not end the delay.
+ * 4. When the server stops.
+ * 5. When an operator retries the message. This does not reset the schedule (`delayEnd.ts`).
+ * 6. When the message expires, so that the next turn drops it.
+ * 7. When the store may have lost commits, as after a failover (its `epoch` changes). It may have lost the record of
+ *    the failure, without which no operator would see why the server waits.
+ *
+ * Special delays:
+ *
+ * 8. A message whose locked handler crashed returns to the tail of the queue, so several such messages fail one after
+ *    another. Only the first failure of each delivery attempt advances the schedule. The others repeat its delay.
+ * 9. Two locked servers that call each other with `callTx` both release their locks. A random addition to the delay
  *    keeps them from locking at the same time repeatedly.
- * 7. An operator's retry ends the delay, but does not reset the schedule (`delayEnd.ts`).
- * 8. The delay ends when the message that failed expires, so that the next turn drops it.
- * 9. The delay ends when the store's epoch changes. The store may have lost the record of the failure, without which no
- *    operator would see why the server waits.
- * 10. An impure handler, one that tried a side effect, must not run again by itself. Its delay is infinite unless a
- *     rule above ends it, and the schedule does not advance.
- * 11. The default schedule does not delay a call that a host will dead-letter, once that call is a second old. Otherwise
- *     the delays of a few crashing calls would add up to a timeout for every caller behind them.
+ * 10. An impure handler, one that tried a side effect, must not run again by itself. Its delay is infinite unless it
+ *     ends early, and the schedule does not advance.
+ * 11. The default schedule does not delay a call that a host will dead-letter, once that call is a second old.
+ *     Otherwise the delays of a few crashing calls would add up to a timeout for every caller behind them.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -117,31 +125,32 @@ const delayOf = (millis: number): Delay => ({ millis, run: Effect.sleep(millis) 
 
 const NO_RETRY: Delay = { millis: Infinity, run: Effect.never }
 
-type Step = (nowMillis: number, input: unknown) => Effect.Effect<readonly [unknown, Duration.Duration], unknown>
+type ScheduleStep = (nowMillis: number, input: unknown) => Effect.Effect<readonly [unknown, Duration.Duration], unknown>
 
 export class Supervisor {
-  /** Runs one turn, including its actions and its locked section. */
+  /** Runs one turn, including its actions and its locked handler. */
   readonly turn: Effect.Effect<BatchResult, TurnError>
   readonly #server: ServerInstance
   readonly #consumer: ConsumerState
   /** Returns the schedule's next delay. `undefined` after a reset. */
-  #step: Step | undefined
+  #scheduleStep: ScheduleStep | undefined
   /** The queue key of the message that failed last. */
   #failedKey: Uint8Array | undefined
-  /** Whether a turn has been started early to drop that message, although it had already expired. */
+  /**
+   * Whether a delay has been skipped because that message had already expired. That happens only once for a message.
+   */
   #hasSkippedDelay = false
   /** The highest delivery attempt whose locked handler has crashed since the reset. */
-  #lockedAttempt = 0
+  #highestLockedAttempt = 0
   #lastDelayMillis = 0
-  /** The store's epoch when the latest turn failed. */
-  #epoch = 0
-  /** Exists during a delay that has no watch. */
+  #epochAtFailure = 0
+  /** Opens when the host is notified. It exists only during a delay that got none of the `watchPermits`. */
   #notified: Latch.Latch | undefined
 
   constructor(server: ServerInstance, consumer: ConsumerState) {
     this.#server = server
     this.#consumer = consumer
-    const runSection = (acquired: AcquiredLock) =>
+    const runLockedHandler = (acquired: AcquiredLock) =>
       Effect.flatMap(
         runLocked(server, acquired, consumer.lockPermit),
         (result) =>
@@ -149,7 +158,7 @@ export class Supervisor {
             ? Effect.fail(new LockedHandlerCrash(result.cause, acquired.input, result.verdict))
             : Effect.void
       )
-    this.turn = Effect.map(Effect.suspend(() => runTurn(server, consumer, runSection)), (batch) => {
+    this.turn = Effect.map(Effect.suspend(() => runTurn(server, consumer, runLockedHandler)), (batch) => {
       this.#reset()
       forgetCrash(server)
       return batch
@@ -158,15 +167,15 @@ export class Supervisor {
 
   /** Whether the latest turn failed and the schedule has not been reset since. */
   get isRestarting(): boolean {
-    return this.#step !== undefined
+    return this.#scheduleStep !== undefined
   }
 
   /** Starts the restart schedule unless it is in progress, and returns its step function. */
-  get prepareSchedule(): Effect.Effect<Step> {
+  get prepareSchedule(): Effect.Effect<ScheduleStep> {
     return Effect.suspend(() => {
-      if (this.#step !== undefined) return Effect.succeed(this.#step)
+      if (this.#scheduleStep !== undefined) return Effect.succeed(this.#scheduleStep)
       return Effect.map(Schedule.toStep(this.#server.options.restart ?? DEFAULT_RESTART), (step) => {
-        this.#step = step
+        this.#scheduleStep = step
         return step
       })
     })
@@ -180,14 +189,15 @@ export class Supervisor {
   /** Records a failed turn and waits until the next turn may start. */
   recover(cause: Cause.Cause<TurnError>, exhaustion: Exhaustion): Effect.Effect<void> {
     const error = Cause.squash(cause)
-    this.#epoch = this.#server.tenant.backend.timeline.epoch
+    this.#epochAtFailure = this.#server.tenant.backend.timeline.epoch
     if (error instanceof LockedHandlerCrash) {
       return this.#untilStopped(this.#recoverLocked(error, exhaustion), undefined)
     }
     return Effect.gen({ self: this }, function*() {
       const item = failedItem(this.#consumer)
-      if (item !== undefined) this.#onFailed(item.keys[0]!)
+      if (item !== undefined) this.#noteFailedMessage(item.keys[0]!)
       const failure = cause as Cause.Cause<Exclude<TurnError, LockedHandlerCrash>>
+      // The verdict says whose fault the failure is, and what becomes of the message.
       const verdict = judgeTurn(this.#server, this.#consumer, failure)
       const impure = verdict?.fault === "impurity" ? this.#consumer.input : undefined
       const scheduled = impure === undefined
@@ -195,7 +205,7 @@ export class Supervisor {
         : NO_RETRY
       const delay = item === undefined
         ? scheduled
-        : this.#shorten(scheduled, item, verdict, yield* Clock.currentTimeMillis)
+        : this.#shortenForMessage(scheduled, item, verdict, yield* Clock.currentTimeMillis)
       const isRecorded = yield* handleTurnFailure(this.#server, this.#consumer, failure, verdict, delay.millis)
       this.#consumer.releaseAttempt()
       // Without the record, the message is neither dead nor reported, and its crash is not counted. For an impure handler,
@@ -216,8 +226,8 @@ export class Supervisor {
       // A message is blocked if the cause lies elsewhere, as with a full queue. That counts as no delivery attempt.
       const { blockage } = verdict
       // Several requeued messages fail one after another, so only the first failure of each delivery attempt advances the schedule.
-      const isRepeated = blockage === undefined && input.attempt <= this.#lockedAttempt
-      if (blockage === undefined) this.#lockedAttempt = Math.max(this.#lockedAttempt, input.attempt)
+      const isRepeated = blockage === undefined && input.attempt <= this.#highestLockedAttempt
+      if (blockage === undefined) this.#highestLockedAttempt = Math.max(this.#highestLockedAttempt, input.attempt)
       const scheduled = isRepeated
         ? delayOf(this.#lastDelayMillis)
         : yield* this.#nextDelay(crash, exhaustion)
@@ -232,16 +242,16 @@ export class Supervisor {
   }
 
   #reset(): void {
-    this.#step = undefined
+    this.#scheduleStep = undefined
     this.#failedKey = undefined
-    this.#lockedAttempt = 0
+    this.#highestLockedAttempt = 0
     this.#hasSkippedDelay = false
   }
 
   /** Resets the schedule if another message failed before the one under `key`. */
-  #onFailed(key: Uint8Array): void {
+  #noteFailedMessage(key: Uint8Array): void {
     const isOtherKey = this.#failedKey !== undefined && !equalsBytes(this.#failedKey, key)
-    if (this.#lockedAttempt > 0 || isOtherKey) this.#reset()
+    if (this.#highestLockedAttempt > 0 || isOtherKey) this.#reset()
     this.#failedKey = key
   }
 
@@ -266,8 +276,11 @@ export class Supervisor {
     })
   }
 
-  /** Skips the delay of an old call, or shortens a delay to the expiry of its message, which the next turn then drops. */
-  #shorten(delay: Delay, item: Queue.Item, verdict: Verdict | undefined, nowMillis: number): Delay {
+  /**
+   * Skips the delay of a call that has waited too long (invariant 11), or ends a delay when its message expires
+   * (invariant 6).
+   */
+  #shortenForMessage(delay: Delay, item: Queue.Item, verdict: Verdict | undefined, nowMillis: number): Delay {
     const { expiresMillis = Infinity, millis = nowMillis } = Envelopes.tryDecode(item.message) ?? {}
     const isOld = nowMillis - millis >= MAX_DELAYED_CALL_AGE_MILLIS
     if (verdict?.isCountedCrash && isOld && this.#server.options.restart === undefined) return delayOf(0)
@@ -284,7 +297,7 @@ export class Supervisor {
       withFinalizer((setFinalizer, fiber) => {
         recordRetryTime(this.#server, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), delay.millis)
         const { timeline } = this.#server.tenant.backend
-        const newEpoch = Latch.makeUnsafe(timeline.epoch !== this.#epoch)
+        const newEpoch = Latch.makeUnsafe(timeline.epoch !== this.#epochAtFailure)
         const stopListening = timeline.listen(() => newEpoch.openUnsafe())
         setFinalizer(() => {
           stopListening()

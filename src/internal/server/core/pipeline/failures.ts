@@ -1,6 +1,11 @@
 /**
- * Turns the failures of a batch into the crash of one message, or into an unreadable state, for which no message is at
- * fault. `core/deadLetters/policy.ts` decides what happens to a message that has crashed.
+ * Decides who is at fault when a batch fails. Either one message has crashed (`HandlerCrash`), or the stored state is
+ * unusable (`UnreadableState`). The difference matters because a crash can end in a dead letter
+ * (`core/deadLetters/policy.ts`): if messages were blamed for a bad migration, one valid message after another would be
+ * set aside.
+ *
+ * The three subclasses of `HandlerCrash` here are refusals, and no handler has crashed. They extend that class because
+ * they must abort the transaction in the same way, after the handler has run.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -18,7 +23,7 @@ import { rejectIfSlow } from "./slowEncoding.ts"
 
 /**
  * Aborts the transaction of an out-of-band message (priority or info) that would lock or terminate a server that is
- * already locked. No handler has crashed, and the sender gets `Locked`.
+ * already locked. The sender gets `Locked`.
  */
 export class AlreadyLockedCrash extends HandlerCrash {
   constructor(tag: string) {
@@ -36,8 +41,8 @@ export class LimitCrash extends HandlerCrash {
 }
 
 /**
- * Aborts the transaction of a guest, a process that is not the server's host, because the message locks or requests an
- * ordinary action. No handler has crashed, and the message goes to the host.
+ * Aborts a transaction in a process that is not the server's host (a guest), because the message takes a lock or
+ * requests an action that is not durable. Only the host runs those, so the message goes there.
  */
 export class GuestCrash extends HandlerCrash {
   constructor(tag: string) {
@@ -54,7 +59,10 @@ export const crashOnDefect = <A, E, R>(
     ? effect
     : Effect.catchDefect(effect, (defect) => Effect.fail(new HandlerCrash(progress.tag, Cause.die(defect))))
 
-/** Remembers a message whose handler proves impure, so that its next attempt fails without repeating the side effect. */
+/**
+ * Remembers a message whose handler has tried a side effect. Its next attempt then fails in `recallCrash`, without
+ * repeating that side effect.
+ */
 export const rememberingImpure = <A, R>(
   server: ServerInstance,
   progress: BatchProgress,
@@ -84,7 +92,8 @@ export const toSaveFailure = (batch: Batch, error: unknown): HandlerCrash | Unre
 
 const isCausedByLoadedState = ({ loaded: { state, stored }, server }: Batch, error: StateError): boolean => {
   if (error.reason !== "Rejected" || stored === undefined) return false
-  // An `OutdatedState` has just been migrated. If it has a `draft`, the result has already been encoded successfully.
+  // Encoding the loaded state is tried only if that state is suspect. A state that has just been migrated is, unless
+  // it has been encoded already (`draft`). Any other is if the error names a field. `preview` is a trial write.
   const mayBeUnstorable = stored instanceof OutdatedState ? stored.draft === undefined : error.field !== ""
   return mayBeUnstorable && server.codec.preview(server.keys.state, undefined, state) === undefined
 }

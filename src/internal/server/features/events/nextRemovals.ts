@@ -1,6 +1,7 @@
 /**
- * Reads when the oldest event of each definition expires, for monitoring. The same pass reads its oldest idempotency
- * record, so that a sample lists the definitions only once.
+ * Reads, for each definition, when its oldest event and its oldest idempotency key are due for removal.
+ * `store/monitoring/removalGauge.ts` turns these times into a metric of how late the cleanup is. Without it, a stuck
+ * cleanup would fill the store unnoticed. Both times are read here, so that the definitions are listed only once.
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -14,19 +15,26 @@ import { getEventKeys, type Position } from "./layout.ts"
 import { orderRangeAfter } from "./log.ts"
 import { lowestProjectionPosition } from "./projectionRows.ts"
 
+/** Returns the time at which the definition's oldest event expires, or `Infinity` if no removal is expected. */
 const nextEventRemoval = Effect.fnUntraced(function*(tx: Attempt, name: string) {
   const retentionMillis = (yield* Manifests.in(tx.prefix, [name]).get(tx, [], "snapshot"))?.eventRetentionMillis
   if (retentionMillis === undefined || retentionMillis === Infinity) return Infinity
   const keys = getEventKeys(tx.prefix, name)
-  const expiryAfter = (position?: Position) => {
+  const expiryOfEventAfter = (position?: Position) => {
     const { begin, end } = orderRangeAfter(keys, position)
     const first = tx.getRange(begin, end, { limit: 1, snapshot: true })
     return Effect.map(first, ([row]) => row ? (decodeTime(row.value) ?? 0) + retentionMillis : Infinity)
   }
-  const [oldestMillis, consumed] = yield* allReads([expiryAfter(), lowestProjectionPosition(tx, keys)])
-  if (consumed === undefined || oldestMillis > tx.timeMillis) return oldestMillis
-  // Retention waits for the projections, and follows a slow one at a short distance.
-  return (yield* expiryAfter(consumed)) - oldestMillis < REMOVAL_DELAY_MILLIS ? Infinity : oldestMillis
+  const [oldestExpiryMillis, slowestProjection] = yield* allReads([
+    expiryOfEventAfter(),
+    lowestProjectionPosition(tx, keys)
+  ])
+  if (slowestProjection === undefined || oldestExpiryMillis > tx.timeMillis) return oldestExpiryMillis
+  // An expired event stays until every projection has consumed it. So the removal is not late if it has nearly caught
+  // up with the slowest projection.
+  return (yield* expiryOfEventAfter(slowestProjection)) - oldestExpiryMillis < REMOVAL_DELAY_MILLIS
+    ? Infinity
+    : oldestExpiryMillis
 })
 
 export const serverRemovals: RemovalSource = {

@@ -1,7 +1,10 @@
 /**
- * Deletes the durable actions of one server for a purge. They outlive a kill, and their payloads can hold the data that
- * is to be erased. The first action of the outbox, its head, is a job. The actions that wait behind it are deleted
- * first, so that none of them starts while the purge takes several transactions.
+ * Deletes the durable actions of one server for a purge, which erases all its data. The actions outlive a kill, and
+ * their payloads can hold the data that is to be erased.
+ *
+ * A server's actions wait in order in its _outbox_. Only the first, the _head_, is a job. The actions behind it are
+ * deleted first, so that none of them starts while the purge takes several transactions. The head follows, and then the
+ * jobs of earlier actions, which the index `Requesters` lists by server. `name` is always that of the definition.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -14,13 +17,16 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { Heads, WaitingActions } from "./layout.ts"
 import { actionJobScope, clearOutbox, countWaiting, readStoredTags } from "./storage.ts"
 
-/** Reads the job type of each tag. A new tag conflicts through the outbox keys of the server that uses it. */
+/**
+ * Returns access to the jobs of a definition's actions, which have one job type for each action's tag. The tags are
+ * read without a conflict: if a server uses a new tag meanwhile, it also writes its outbox, which causes the conflict.
+ */
 export const readJobScopes = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<JobScope>> =>
   Effect.map(readStoredTags(tx, name), (tags) => tags.map((tag) => actionJobScope(tx, name, tag)))
 
 /**
- * Returns the key prefixes that are followed by the tuid of each server that has an open durable action, or a job in
- * `index`.
+ * Returns the key prefixes to scan for the servers that have an unfinished action, or a job in `index`. In each key,
+ * the server's tuid follows the prefix.
  */
 export const outboxTuidPrefixes = (tx: Attempt, name: string, index = Requesters) =>
   Effect.map(
@@ -29,13 +35,18 @@ export const outboxTuidPrefixes = (tx: Attempt, name: string, index = Requesters
   )
 
 /** Deletes the last waiting actions, so that the rest is still a valid outbox. Returns whether none is left. */
-const deleteLastRows = (tx: Attempt, name: string, tuid: Tuple.Tuple, limit: number): Effect.Effect<boolean> => {
+const deleteLastWaitingActions = (
+  tx: Attempt,
+  name: string,
+  tuid: Tuple.Tuple,
+  limit: number
+): Effect.Effect<boolean> => {
   const waiting = WaitingActions.in(tx.prefix, [name])
   const { begin, end } = waiting.bounds({ within: [tuid] })
   return Effect.map(tx.getRange(begin, end, { limit, reverse: true }), (stored) => {
     const actions = waiting.decode(stored.toReversed())
     if (actions.length === 0) return true
-    // The limit can cut off the first chunks of the first action.
+    // A large action has several rows, and the limit can cut off its first ones, so the range begins at its own key.
     const { key, rawKey } = actions[0]!
     tx.clearRange(key === undefined ? rawKey : waiting.pack(key), end)
     for (const { value } of actions) countWaiting(tx, name, value?.tag, -1)
@@ -65,11 +76,11 @@ export const purgeOutbox = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   limit: number
 ): Effect.fn.Return<boolean> {
-  const [hasNoRows, head] = yield* allReads([
-    deleteLastRows(tx, name, tuid, limit),
+  const [hasNoWaitingActions, head] = yield* allReads([
+    deleteLastWaitingActions(tx, name, tuid, limit),
     Heads.in(tx.prefix, [name]).get(tx, [tuid])
   ])
-  if (!hasNoRows) return false
+  if (!hasNoWaitingActions) return false
   // The head's job is deleted with the head, even if ended jobs fill the page.
   if (head !== undefined) yield* eraseJob(actionJobScope(tx, name, head.tag), head.id)
   clearOutbox(tx, name, tuid)

@@ -1,10 +1,10 @@
 /**
- * `Admin.tenants.check`, with which an operator finds damaged or inconsistent rows. It checks all tables and then all
- * servers page by page, and each large server and each set of counters in its own transaction. It uses only
- * snapshot reads and writes nothing, so it causes no conflicts with the running application.
+ * `Admin.tenants.check`, with which an operator finds damaged or inconsistent rows. It uses only snapshot reads and
+ * writes nothing, so it causes no conflicts with the running application.
  *
- * Each server, and the counters of each job type, are checked in a single snapshot. A row and an index entry that are
- * written together are also read together.
+ * A tenant is too large for one transaction, so the check runs in `PHASES` of many transactions. But rows that are
+ * compared with each other must come from one snapshot, or a concurrent commit would look like damage. So each server,
+ * each counter with the rows that it counts, and each row with its index entry is read in one transaction.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -35,7 +35,9 @@ import { checkServer, checkServerPage } from "./server.ts"
 import { checkTables } from "./tables.ts"
 import { checkExecutionCounters } from "./workflows.ts"
 
-/** Checks the part of the tenant that begins at a key, in as many transactions as it needs. It is repeated until the end. */
+/**
+ * Checks the next piece of the tenant from the key `from` on. It is called again until its result has no `next` key.
+ */
 type Phase = (from: Uint8Array | undefined, pageSize: BatchSize) => Effect.Effect<CheckPage, BackendError, Tenant>
 
 /** The size of a row is not known before it arrives, so pages grow only while they stay below `PAGE_BYTES`. */
@@ -49,7 +51,7 @@ const MAX_PAGE_ROWS = 1_000
 const MAX_EXPIRED_SNAPSHOTS = 40
 
 /** Returns a phase that reads pages, and reduces the page size until a page fits in one transaction. */
-const eachPage = <Page extends CheckPage | undefined>(
+const pageByPage = <Page extends CheckPage | undefined>(
   inspect: (tx: Attempt, from: Uint8Array | undefined, rows: number) => Effect.Effect<Page>
 ) =>
   Effect.fnUntraced(function*(from: Uint8Array | undefined, pageSize: BatchSize) {
@@ -63,10 +65,10 @@ const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray
 ]
 
 /**
- * Returns a phase that checks each instance of a key space, such as each job type, in one snapshot. It reports the
- * instance as skipped if that snapshot keeps expiring. Each one adds `checked` to the progress.
+ * Returns a phase that checks each object of a key space, such as each job type, in a snapshot of its own. It reports
+ * the object as skipped if that snapshot keeps expiring. Each object adds `checked` to the progress.
  */
-const eachInstance = <K extends Array<Tuple.Element>>(
+const oneByOne = <K extends Array<Tuple.Element>>(
   space: Table.Space<any, readonly [], Readonly<K>>,
   inspect: (tx: Attempt, ...key: K) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>,
   scope: Finding["scope"],
@@ -74,23 +76,24 @@ const eachInstance = <K extends Array<Tuple.Element>>(
   checked: Partial<CheckProgress> = {}
 ): Phase =>
 (from) => {
-  const atNext = (use: typeof inspect) =>
+  const inspectNextWith = (findProblems: typeof inspect) =>
     Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage, never, Transaction> {
       const prefix = Tuple.pack(space.elements([]), tx.prefix)
       const { cursor, items } = yield* space.children(tx, [], { limit: 1, cursor: from && Cursor.encode(from, prefix) })
       const key = items[0]?.key
       const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
-      return key ? { findings: yield* use(tx, ...key), checked, next } : { findings: [], next }
+      return key ? { findings: yield* findProblems(tx, ...key), checked, next } : { findings: [], next }
     })
-  const skip = atNext((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key))))
+  const skip = inspectNextWith((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key))))
   // The option `maxAttempts` would also count the attempts that an outage has failed.
-  const check = (tx: Attempt) => (tx.history?.timeouts ?? 0) < MAX_EXPIRED_SNAPSHOTS ? atNext(inspect)(tx) : skip(tx)
+  const check = (tx: Attempt) =>
+    (tx.history?.timeouts ?? 0) < MAX_EXPIRED_SNAPSHOTS ? inspectNextWith(inspect)(tx) : skip(tx)
   return Effect.catchIf(runTransaction(check), isTooOld, () => runTransaction(skip))
 }
 
-const smallServers = eachPage(checkServerPage)
+const checkPageOfServers = pageByPage(checkServerPage)
 
-const oneServer = eachInstance(
+const checkLargeServer = oneByOne(
   ServerSpace,
   (tx, name, tuid) => checkServer(tx, { name, tuid }),
   "server",
@@ -98,16 +101,19 @@ const oneServer = eachInstance(
   { servers: 1 }
 )
 
+/** A page has no result if its first server does not fit in it. That server is then checked alone. */
+const checkServers: Phase = (from, size) =>
+  Effect.filterOrElse(checkPageOfServers(from, size), (page) => page !== undefined, () => checkLargeServer(from, size))
+
 /** The phases of the check, in order. */
 const PHASES: ReadonlyArray<Phase> = [
-  eachPage(checkTables),
-  eachPage(checkActivity),
-  (from, size) =>
-    Effect.filterOrElse(smallServers(from, size), (page) => page !== undefined, () => oneServer(from, size)),
-  eachInstance(JobType, checkJobCounters, "jobs", printElement),
-  eachInstance(JobType, checkExecutionCounters, "jobs", printElement),
-  eachInstance(DefinitionSpace, checkServerCounter, "definition", String),
-  eachInstance(Outboxes, checkOutboxCounter, "definition", String)
+  pageByPage(checkTables),
+  pageByPage(checkActivity),
+  checkServers,
+  oneByOne(JobType, checkJobCounters, "jobs", printElement),
+  oneByOne(JobType, checkExecutionCounters, "jobs", printElement),
+  oneByOne(DefinitionSpace, checkServerCounter, "definition", String),
+  oneByOne(Outboxes, checkOutboxCounter, "definition", String)
 ]
 
 /** Checks the tenant and emits each finding as it is found. */
