@@ -1,16 +1,19 @@
 /**
- * The in-process store for one SQLite file. It implements group commit and handles external commits, which are commits
- * made by other processes.
+ * Lets the transactions of this process use one SQLite file, which other processes may write too (_external commits_).
+ * Syncing the file for each commit would be slow, so commits go through three stages together:
  *
- * `OptimisticStore` checks commits for conflicts in memory. They are then _pending_ until a _flush_ writes them to the
- * file. In between, another process can overwrite a key that one of them has read. Writing that commit would lose the
- * other's update, so the flush first validates the pending commits again under the write lock (a _rebase_).
+ * - `OptimisticStore` checks a commit for conflicts in memory, and gives it the next _version_. It is then _pending_.
+ * - A _flush_ writes all pending commits to the file. Meanwhile another process may have overwritten a key that one of
+ *   them has read, and its update must not be lost. So the flush first checks them again (a _rebase_).
+ * - A _sync_ of SQLite's write-ahead log (WAL) makes them durable, and they are acknowledged.
  *
- * The _version file_ is a small file beside the database with the newest durable commit version. The _change log_ is a
- * table of the keys that recent flushes wrote.
+ * Other processes learn what has changed from the _change log_, a table of the recently written keys. They learn what
+ * is durable from the _version file_, a small file beside the database.
  *
  * Owner: the process has one store per file, shared by all backend layers for that file and closed with the last of
  * them. Only this module uses the connection. No SQLite transaction stays open across event loop iterations.
+ *
+ * Invariants 1 to 4 are about writing, 5 to 7 about noticing external commits, and the rest about failures.
  *
  * 1. Pending commits are flushed at the end of the current macrotask, or slightly later if more are arriving (see
  *    `walSync.ts`). A flush writes them in one SQLite transaction, and they are acknowledged after the next WAL sync.
@@ -70,7 +73,7 @@ import { WalSync } from "./walSync.ts"
 const READ_RETRY_MILLIS = 5
 
 /** Maximum time for which reads continue after the files were deleted or replaced. */
-const IDENTITY_CHECK_MILLIS = 250
+const FILE_CHECK_MILLIS = 250
 
 /**
  * Interval between rechecks of all watched keys, which are a safety net for the change log. The first external commit
@@ -95,7 +98,7 @@ export class SqliteStore {
   #isFlushScheduled = false
   #hasWatches = false
   #version: number
-  /** SQLite's `schema_version` at `#version`. A restore through SQLite raises it. */
+  /** SQLite's own counter `schema_version` at `#version`. A restore through SQLite raises it. */
   #schemaVersion: number
   /** Whether the next commit is the first after a restore, and must skip the versions that lost commits had. */
   #mustSkipVersions = false
@@ -105,7 +108,7 @@ export class SqliteStore {
   #unrecordedVersion = 0
   /** Time of the last recheck of all watched keys. */
   #lastFullRecheckMillis = performance.now()
-  /** SQLite's `data_version` at the last check for external commits. */
+  /** SQLite's own counter `data_version` at the last check. It changes when another connection commits. */
   #dataVersion: number
   #drainCallbacks: Array<() => void> = []
 
@@ -131,7 +134,7 @@ export class SqliteStore {
         awaitDurable: (ranges, version) => this.#awaitDurable(ranges, version),
         onWatchingChange: (state) => {
           this.#hasWatches = state === "watching"
-          this.#updateDetector()
+          this.#detectChangesIfNeeded()
         }
       },
       version: this.#version,
@@ -190,15 +193,16 @@ export class SqliteStore {
     this.#file.close()
   }
 
-  #updateDetector(): void {
+  #detectChangesIfNeeded(): void {
     if (!this.store.closed) this.#changeDetector.setNeeded(this.#hasWatches || this.#lockQueue.isWaiting)
   }
 
   // --- reads ---
 
+  /** Runs a read of the file, unless the file was deleted or replaced. `BaseStoreBusy` makes the caller retry. */
   #read<A>(run: () => A): A {
     try {
-      this.#file.checkIdentity(IDENTITY_CHECK_MILLIS)
+      this.#file.checkIdentity(FILE_CHECK_MILLIS)
       return run()
     } catch (cause) {
       this.#file.releaseSnapshot()
@@ -320,46 +324,46 @@ export class SqliteStore {
     if (this.store.pending.length === 0) return this.#endFlush(() => {})
     if (!this.#lockQueue.mayAcquire()) {
       const willRetry = this.#lockQueue.wait()
-      if (willRetry) return this.#updateDetector()
+      if (willRetry) return this.#detectChangesIfNeeded()
     }
-    let isUnchanged: boolean
+    let hasNoExternalCommits: boolean
     try {
       this.#file.checkIdentity(0)
-      isUnchanged = this.#file.beginWrite(this.#version, this.store.version)
+      hasNoExternalCommits = this.#file.beginWrite(this.#version, this.store.version)
     } catch (cause) {
       if (isBusy(toBackendError(this.#file.filename, cause))) {
         const willRetry = this.#lockQueue.wait()
-        if (willRetry) return this.#updateDetector()
+        if (willRetry) return this.#detectChangesIfNeeded()
       }
       return this.#endFlush(() => this.#failPending(this.#toRootCauseError(cause)))
     }
     const afterRebase: Array<() => void> = []
-    let notify: () => void
+    let runCallbacks: () => void
     try {
-      const external = isUnchanged ? undefined : this.#readExternalChanges()
+      const external = hasNoExternalCommits ? undefined : this.#readExternalChanges()
       if (external !== undefined) afterRebase.push(this.store.rebase(external))
       if (this.#mustSkipVersions && this.store.pending.some(({ isReadOnly }) => !isReadOnly)) {
         this.#mustSkipVersions = false
         const nowMicros = Date.now() * 1_000
         afterRebase.push(this.store.skipTo(nowMicros))
       }
-      notify = this.#writePending()
+      runCallbacks = this.#writePending()
     } catch (cause) {
       const error = this.#toRootCauseError(cause instanceof BaseStoreBusy ? cause.error : cause)
-      notify = () => this.#failPending(error)
+      runCallbacks = () => this.#failPending(error)
     }
     this.#endFlush(() => {
-      notify()
+      runCallbacks()
       for (const callback of afterRebase) callback()
     })
   }
 
   /** Lets the next commit schedule a flush, and then runs the callbacks of this one. */
-  #endFlush(notify: () => void): void {
+  #endFlush(runCallbacks: () => void): void {
     this.#isFlushScheduled = false
     this.#lockQueue.leave()
-    this.#updateDetector()
-    notify()
+    this.#detectChangesIfNeeded()
+    runCallbacks()
     this.#checkpoints.checkpointIfNeeded()
     for (const callback of this.#drainCallbacks.splice(0)) this.onDrained(callback)
   }
@@ -433,6 +437,7 @@ export class SqliteStore {
     }
   }
 
+  /** Waits until what a transaction has read in `ranges` is durable (9). Returns `undefined` if it already is. */
   #awaitDurable(
     ranges: ReadonlyArray<StringRange>,
     readVersion: number

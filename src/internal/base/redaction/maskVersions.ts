@@ -1,15 +1,16 @@
 /**
- * The rule for values that outlive the schema that wrote them: a part that a later version redacts is hidden in the
- * values of every earlier version (decision 65). If version 2 makes `token` a `Redacted`, for example, tools must not
- * show the `token` of a state that version 1 has stored. A _mask_ says which parts of a value may be shown, and lists
- * the _alternatives_ for each position, such as the members of a union (`mask.ts`).
+ * Keeps tools from showing a secret in a value that an earlier version of its schema has stored (decision 65). If
+ * version 2 makes `token` a `Redacted`, the `token` of a state of version 1 must be hidden too.
  *
- * `union` is not enough for that, because an old value need not match the alternative that has the secret. A version
- * can wrap the field in an `Option`, or add or change a tag. An alternative that the other version lacks is therefore
- * assumed to have become one of that version's alternatives with a secret.
+ * A _mask_ lists the parts of a value that may be shown (`mask.ts`). For each position it has _alternatives_, such as
+ * the members of a union. An alternative is a scalar, "secret", or a _container_: an object or an array with masks
+ * inside. This module narrows an old mask by each later one. It cannot simply compare them field by field, for two
+ * reasons:
  *
- * A migration is a function, so it can also move a part into any secret of its own or a later version. If there is such
- * a secret, a part is shown only if the migration's version still describes it in the same place.
+ * - The later version may have wrapped `token` in an `Option`, or changed a tag, so that the old value matches none of
+ *   its alternatives. The old alternative is then assumed to have become one of those that contain a secret.
+ * - A migration is a function, so it can move any part into a secret of its own or a later version. If there is such a
+ *   secret, a part is shown only if the migration's version still describes it in the same place.
  */
 import { memoize } from "effect/Function"
 import { child, type Container, isContainer, type Mask, SECRET, union, UNKNOWN } from "./mask.ts"
@@ -19,7 +20,7 @@ export const maskOfVersion = (masks: ReadonlyArray<Mask>, version: number): Mask
   const laterMasks = masks.slice(version)
   let mask = masks[version - 1] ?? UNKNOWN
   for (const [index, later] of laterMasks.entries()) {
-    const restrict = makeRestrict({ mayMove: laterMasks.slice(index).some(hasSecret) })
+    const restrict = makeRestrict({ mayMoveIntoSecret: laterMasks.slice(index).some(hasSecret) })
     mask = restrict(mask, later)
   }
   return mask
@@ -30,7 +31,7 @@ export const maskOfVersion = (masks: ReadonlyArray<Mask>, version: number): Mask
  * the result does not depend on the order. Without a version there is no migration that could move a field.
  */
 export const mergeMasks = (a: Mask, b: Mask): Mask => {
-  const restrict = makeRestrict({ mayMove: false })
+  const restrict = makeRestrict({ mayMoveIntoSecret: false })
   return union(restrict(a, b), restrict(b, a))
 }
 
@@ -60,10 +61,10 @@ const hasSecret = (mask: Mask): boolean =>
   mask.some((alternative) => isContainer(alternative) ? containerHasSecret(alternative) : alternative === "secret")
 
 /**
- * Returns a function that removes from the mask `own` whatever the mask `other` may redact. With `mayMove`, that includes
- * whatever `other` does not describe.
+ * Returns a function that removes from the mask `own` whatever the mask `other` may redact. With `mayMoveIntoSecret`,
+ * it also removes whatever `other` does not describe. The empty mask `UNKNOWN` hides a whole position.
  */
-const makeRestrict = ({ mayMove }: { readonly mayMove: boolean }) => {
+const makeRestrict = ({ mayMoveIntoSecret }: { readonly mayMoveIntoSecret: boolean }) => {
   // Equal inputs must yield the same container, or the mask of a recursive schema would have no end.
   const ids = new Map<Container, number>()
   const idOf = (container: Container) => {
@@ -87,21 +88,24 @@ const makeRestrict = ({ mayMove }: { readonly mayMove: boolean }) => {
 
   const restrict = (own: Mask, other: Mask): Mask => {
     if (own.includes("secret") || other.includes("secret")) return SECRET
-    if (!mayMove && !hasSecret(other)) return own
+    if (!mayMoveIntoSecret && !hasSecret(other)) return own
     return union(...own.map((alternative): Mask => {
-      const same = other.filter((candidate) => shapeOf(candidate) === shapeOf(alternative))
-      const candidates = same.length > 0 ? same : other.filter((candidate) => mayMove || hasSecret([candidate]))
-      const counterparts = candidates.filter(isContainer)
+      const sameShape = other.filter((candidate) => shapeOf(candidate) === shapeOf(alternative))
+      // What this alternative may have become in `other`. Its parts are compared with those of the containers.
+      const candidates = sameShape.length > 0
+        ? sameShape
+        : other.filter((candidate) => mayMoveIntoSecret || hasSecret([candidate]))
+      const otherContainers = candidates.filter(isContainer)
       // A migration has replaced the alternative. Its parts can be paired only if there is one possible replacement.
-      if (mayMove && same.length === 0 && counterparts.length !== 1) return UNKNOWN
-      if (counterparts.length === 0) return [alternative]
-      if (isContainer(alternative) && counterparts.every(({ isArray }) => isArray === alternative.isArray)) {
-        return [restrictContainer(alternative, counterparts)]
+      if (mayMoveIntoSecret && sameShape.length === 0 && otherContainers.length !== 1) return UNKNOWN
+      if (otherContainers.length === 0) return [alternative]
+      if (isContainer(alternative) && otherContainers.every(({ isArray }) => isArray === alternative.isArray)) {
+        return [restrictContainer(alternative, otherContainers)]
       }
-      if (mayMove) return UNKNOWN
+      if (mayMoveIntoSecret) return UNKNOWN
       // A mask hides what it does not describe, so an alternative whose parts cannot be paired is left out. A secret
       // takes its place in the stored mask, or a rollback to the older deploy would make the alternative visible again.
-      return hasSecret(own) ? SECRET : counterparts
+      return hasSecret(own) ? SECRET : otherContainers
     }))
   }
   return restrict

@@ -1,11 +1,12 @@
 /**
- * What a process remembers from one claim of a job type to the next, so that its claims serve the concurrency keys
- * round-robin and conflict less with other processes. All of it is a hint, whose loss costs only time. Its size does
- * not depend on the number of keys.
+ * What a process remembers from one claim of a job type to the next. Without it, every claim would begin at the first
+ * concurrency key and starve the others, and all processes would choose the same jobs and conflict. All of it is a
+ * hint, whose loss costs only time. Its size does not depend on the number of keys.
  *
- * A _claim_ is the transaction in which a worker takes due jobs. A _marker_ is a stored row that says that a
- * concurrency key may have due jobs in a _level_: a priority and a lane, such as that of new or of retried jobs. A
- * level's _position_ is the marker after which the next claim continues.
+ * - To serve the keys in turn, it remembers where the last claim stopped. A claim walks over _markers_, the rows that
+ *   say that a key may have due jobs. Each priority of each _lane_ (such as new or retried jobs) has its own list of
+ *   markers, a `Level`, and so its own _position_.
+ * - To avoid conflicts, it adapts `spread` and `removals`.
  *
  * Owner: the job type's runtime.
  */
@@ -32,13 +33,14 @@ export class ClaimHistory {
   /** The lane of the latest job that was claimed. */
   lastLane: Lane = "new"
   /**
-   * The number of batches of a queue from which a claim chooses one at random, so that processes choose different jobs. It
-   * doubles when a claim loses to another process, and decreases by one when a claim commits at its first attempt.
+   * A claim of 10 jobs with a spread of 4 takes a random one of the first 4 batches of 10 in a queue, so that processes
+   * choose different jobs. It doubles when a claim conflicts with another process's claim, and decreases by one when a
+   * claim commits at its first attempt.
    */
   spread = 0
   /**
-   * The number of markers of empty queues that a claim with jobs may remove. Each removal conflicts with the key's producers,
-   * so the number falls after a conflict, even below one, and then recovers.
+   * How many markers of emptied queues a claim that has found jobs may delete. Each deletion conflicts with whoever
+   * adds a job to that key, so the number falls after a conflict, even below one, and then recovers.
    */
   removals = MAX_REMOVALS
   /** The number of jobs that other processes have ever claimed, plus a constant, as last read. */
@@ -49,9 +51,13 @@ export class ClaimHistory {
   hasLost = false
   /** Whether the latest claim found more concurrency keys that had become due than it could write markers for. */
   hasDueMarkers = false
-  /** When a claim last resumed keys that another version of the application had held, unless a job has started since. */
+  /**
+   * Claims skip a key that is at its limit (a _hold_). Application versions with different limits could undo each
+   * other's holds in a busy loop. So this is when a claim last ended another version's holds, and the next must wait
+   * before it does. The start of a job resets it.
+   */
   foreignHoldsEndedMillis = -Infinity
-  #localClaims = 0
+  #jobsClaimedHere = 0
   #lastKey: Tuple.Element | undefined
   readonly #positions = new Map<string, Uint8Array>()
 
@@ -75,15 +81,16 @@ export class ClaimHistory {
    * remembered. Before the first claim, it returns the initial `lastLane` for every key.
    */
   lastLaneOf(concurrencyKey: Tuple.Element): Lane | undefined {
-    return this.#localClaims === 0 || sameConcurrencyKey(concurrencyKey, this.#lastKey) ? this.lastLane : undefined
+    return this.#jobsClaimedHere === 0 || sameConcurrencyKey(concurrencyKey, this.#lastKey) ? this.lastLane : undefined
   }
 
   /**
-   * Records the type's total of claims. If a claim has conflicted and other processes have claimed, the next claims
-   * keep out of their way. A conflict with a producer must not do that, because one process alone claims in exact order.
+   * Records the stored count of all processes' claimed jobs. If it shows that others were claiming when our claim
+   * conflicted, the next claims keep out of their way. A conflict with a transaction that adds jobs must not have that
+   * effect, because one process alone claims in exact order.
    */
   recordTotal(claims: number): void {
-    const remoteClaims = claims - this.#localClaims
+    const remoteClaims = claims - this.#jobsClaimedHere
     if (this.hasLost && remoteClaims !== (this.remoteClaims ?? remoteClaims)) {
       this.spread = this.nextSpread
       this.#positions.clear()
@@ -104,7 +111,7 @@ export class ClaimHistory {
     last: { readonly lane: Lane; readonly concurrencyKey: Tuple.Element | undefined },
     isFirstAttempt: boolean
   ): void {
-    this.#localClaims += count
+    this.#jobsClaimedHere += count
     this.foreignHoldsEndedMillis = -Infinity
     this.lastLane = last.lane
     this.#lastKey = last.concurrencyKey

@@ -1,21 +1,21 @@
 /**
- * Stores the leases of running jobs, and makes their fencing tokens. A _lease record_ names jobs and holds their last
- * heartbeat, by which a background loop, the _rescuer_, finds the jobs of a crashed worker. A job has a record of its
- * own, or shares one with other jobs of its claim, so that one heartbeat renews them all.
+ * Stores the leases of running jobs, so that the rescuer can find the jobs of a crashed worker. It also makes their
+ * fencing tokens, each of which identifies one _run_: the time from a job's claim until it stops running.
  *
- * Writes are buffered until the commit, because a heartbeat is a versionstamp, which its transaction cannot read back.
+ * A _lease record_ lists job ids, and holds the time of their last renewal. That time is a _versionstamp_, the number
+ * of the renewing commit, so no clocks are compared. The record also has a _heartbeat key_ in `Heartbeats`, which sorts
+ * the records by that number. Jobs that were claimed together can share a record, so that one write renews them all.
  *
- * A _claim_ is the transaction in which a worker takes due jobs. A _run_ lasts from then until the job stops running,
- * and is identified by the fencing token in the job's row. A _heartbeat key_ is a record's entry in `Heartbeats`.
+ * A transaction cannot read its own versionstamp back, so the changes of records are buffered until the commit.
  *
  * Owner: one transaction attempt, which discards the buffer when it ends.
  *
- * 1. Every running job is named by a record. A record has exactly one heartbeat key, and holds that key's versionstamp.
+ * 1. Every running job is listed in a record. A record has exactly one heartbeat key, and holds its versionstamp.
  * 2. The transaction that ends a run deletes the job's own record, and does not touch a shared one. The operations on
- *    two jobs therefore do not conflict, and a shared record can name jobs whose run has ended. `coversRun` tells from
+ *    two jobs therefore do not conflict, and a shared record can list jobs whose run has ended. `coversRun` tells from
  *    a job's token whether the record still applies to it.
  * 3. Only the worker and the rescuer change a shared record. They take a job out of it only if its row shows in the
- *    same transaction that the run has ended, or if they name the job in another record.
+ *    same transaction that the run has ended, or if they list the job in another record.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -29,7 +29,9 @@ import { UndoLog } from "../../store/transaction/attempt/undoLog.ts"
 import { type JobKeys, JobType, LEASES, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, sameElement } from "../definition/model.ts"
 
-/** Offset of the user version in a versionstamp. Its two bytes order the heartbeats within one commit. */
+/**
+ * A versionstamp has 10 bytes from the store, and then 2 (the _user version_) that order the renewals of one commit.
+ */
 const USER_VERSION_POSITION = 10
 
 /** A fencing token is the id of the attempt that has claimed the job, followed by two bytes for its index in the claim. */
@@ -88,7 +90,7 @@ export const mayShareLease = (id: Tuple.Element): boolean =>
 
 export const ownLease = (id: Tuple.Element): LeaseName => ["job", id]
 
-/** Returns the record in which a claim has named a job. */
+/** Returns the record in which a claim has listed a job. */
 export const leaseNameOf = (id: Tuple.Element, token: Uint8Array): LeaseName => {
   if (hasOwnLease(token)) return ownLease(id)
   const index = (token[CLAIM_ID_BYTES]! << 8 | token[CLAIM_ID_BYTES + 1]!) & ~SHARED_FLAG
@@ -100,7 +102,7 @@ export const leaseNameOf = (id: Tuple.Element, token: Uint8Array): LeaseName => 
 /** Returns the record to which a worker moves a job that it no longer holds. Nothing renews that record. */
 export const abandonedLease = (token: Uint8Array): LeaseName => ["claim", token]
 
-/** Returns whether a record that names a job stands for the run with this token, and not for an earlier one. */
+/** Returns whether a record that lists a job stands for the run with this token, and not for an earlier one. */
 export const coversRun = ([kind, name]: LeaseName, token: Uint8Array | undefined): token is Uint8Array => {
   if (token === undefined || hasOwnLease(token) !== (kind === "job")) return false
   return kind === "job" || token.subarray(0, CLAIM_ID_BYTES).every((byte, i) => byte === (name as Uint8Array)[i])
@@ -117,7 +119,7 @@ interface Buffered {
   readonly key: Uint8Array
   /** The record as it was before this transaction. */
   readonly stored: LeaseRecord | undefined
-  /** The jobs that the record names now. Without any, it is deleted. */
+  /** The jobs that the record lists now. Without any, it is deleted. */
   readonly jobIds: Tuple.Tuple
   /** What the commit writes: nothing, only the list of jobs, or that list and a new heartbeat. */
   readonly change: "none" | "jobs" | "renewal"
@@ -137,7 +139,7 @@ class LeaseRecords {
     this.#undoLog = new UndoLog(tx)
   }
 
-  /** Reads a record with a conflict. Returns the jobs that it names now, and what was stored before this transaction. */
+  /** Reads a record with a conflict. Returns its current jobs, and what was stored before this transaction. */
   load(keys: JobKeys, name: LeaseName): Effect.Effect<Pick<Buffered, "jobIds" | "stored">> {
     const key = keyOf(keys, name)
     const mapKey = Bytes.toLatin1(key)
@@ -202,6 +204,7 @@ class LeaseRecords {
       if (stored !== undefined) tx.clear(key)
       return
     }
+    // The commit replaces the `0xff` bytes by its number.
     const stamp = new Uint8Array(STAMP_BYTES).fill(0xff, 0, USER_VERSION_POSITION)
     Bytes.writeUint16(stamp, USER_VERSION_POSITION, tx.nextUserVersion())
     this.#userVersions.set(mapKey, stamp.slice(USER_VERSION_POSITION))
@@ -220,17 +223,17 @@ export const leaseRecords = (tx: Attempt): LeaseRecords =>
 export const readLeases = ({ keys, tx }: Pick<JobScope, "keys" | "tx">) =>
   Effect.map(Leases.of(keys).range(tx, { snapshot: true }), (rows) => rows.filter(Table.isIntact))
 
-/** Takes a job whose row is damaged out of every record. Returns whether one has named it. */
+/** Takes a job whose row is damaged out of every record. Returns whether one has listed it. */
 export const removeFromLeases = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element) {
   const { keys, tx } = jobScope
   const records = leaseRecords(tx)
-  let wasNamed = false
+  let wasListed = false
   for (const { key: name, value } of yield* readLeases(jobScope)) {
     if (!value.jobIds.some((other) => sameElement(other, id))) continue
     const { jobIds } = yield* records.load(keys, name)
     const rest = jobIds.filter((other) => !sameElement(other, id))
-    wasNamed ||= rest.length < jobIds.length
+    wasListed ||= rest.length < jobIds.length
     records.keepOnly(keys, name, rest)
   }
-  return wasNamed
+  return wasListed
 })

@@ -1,10 +1,12 @@
 /**
- * The worker of a job type. It runs a handler for each job that its loop (`claimLoop.ts`) claims, and shuts down
- * gracefully. It also tells the loop how many _slots_ are free: a slot is the room for one job, running or _prefetched_
- * (claimed ahead, and waiting for a handler). Each policy has its own module:
+ * The worker of a job type: it takes only as many jobs as it can run, runs their handlers, and gives the jobs back at a
+ * shutdown, so that they need not wait for their leases to expire. A _slot_ is its room for one job, running or
+ * _prefetched_ (claimed ahead, and waiting for a handler). This class counts the slots, and connects three parts:
  *
- * - `handlerPool.ts` runs the handlers, and `prefetch.ts` decides how many jobs wait for one.
- * - `poisonIsolation.ts` holds back the jobs that may have crashed a process.
+ * - `ClaimLoop` talks to the store. Each _iteration_ stores the outcomes of the jobs that have ended, and claims
+ *   others.
+ * - `HandlerPool` runs the handlers, and decides how many jobs to prefetch.
+ * - `PoisonIsolator` holds back the jobs that may have crashed a process.
  *
  * Owner: one worker per layer. Its loops live in the layer's scope.
  *
@@ -12,9 +14,9 @@
  * 2. Shutdown waits for every transaction that can lease a job to this worker. The worker therefore loses track of a
  *    job only if the store is unresponsive, and that job's lease then expires.
  * 3. Neither a shutdown nor a failure of the store counts as an attempt of a job.
- * 4. In an _eager start_, the transaction that adds a job also leases it to this worker (`eagerStart.ts`). The job
- *    skips the queue, so this is allowed only while the latest claim has left no due job behind. A queued job that
- *    finds no free slot ends that state, so eager starts cannot starve it.
+ * 4. In an _eager start_, the transaction that adds a job also leases it to this worker (`eagerStart.ts`), which saves
+ *    a claim. That job must not overtake others, so the latest claim must have left no due job in the queue (the loop
+ *    is _drained_). Once a queued job finds no free slot, eager starts stop, and so cannot starve it.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -62,7 +64,10 @@ export class Worker<E> {
   readonly #needsSample = Latch.makeUnsafe(false)
   /** The eager starts in progress. Each holds a slot. */
   readonly #eagerStarts = new WaitGroup()
-  /** Whether jobs may wait for a limit, although this worker has free slots. */
+  /**
+   * Whether the type or a concurrency key may have a limit, such as `maxRunning`. Jobs can then wait despite free
+   * slots.
+   */
   #mayBeLimited = false
 
   constructor(setup: WorkerSetup<E>) {
@@ -89,7 +94,7 @@ export class Worker<E> {
       wantsJobs: () => true,
       busySlots: capacity.runningBatches ?? (() => this.#handlers.runningCount),
       beforeIteration: () => this.#handlers.releaseOverdue(),
-      makeRequest: (completing) => this.#findObstacle(completing) ?? this.#makeRequest(completing),
+      makeRequest: (outcomeCount) => this.#findReasonNotToClaim(outcomeCount) ?? this.#makeRequest(outcomeCount),
       onCommit: (iteration) => this.#onCommit(iteration),
       onClaimed: (jobs, isPaused) => this.#runJobs(jobs, isPaused),
       wakeEvents: (status) => this.#wakeEvents(status),
@@ -116,6 +121,9 @@ export class Worker<E> {
 
   // --- claims ---
 
+  /**
+   * Returns what else ends the loop's wait: CPU time, or the time to release a prefetched job or to claim a held one.
+   */
   #wakeEvents(status: Status): ReadonlyArray<Effect.Effect<void>> {
     const events = status === "shortOfCpu" ? [this.#handlers.scheduler!.starts.background.awaitSlice] : []
     const rescanAtMillis = status === "drained" ? this.#isolator.rescanAtMillis ?? Infinity : Infinity
@@ -124,23 +132,26 @@ export class Worker<E> {
     return events
   }
 
-  /** Returns what keeps an iteration that completes `completing` jobs from claiming others. */
-  #findObstacle(completing: number): Obstacle | undefined {
+  /**
+   * Returns why the next iteration must claim no jobs, if so. It stores `outcomeCount` outcomes, which frees their
+   * slots.
+   */
+  #findReasonNotToClaim(outcomeCount: number): Obstacle | undefined {
     if (this.#handlers.stopping.isOpen()) return "stopping"
     // Even a claim of no jobs learns that an operator has paused the job type, after which the prefetched jobs must not
     // start.
-    const checksPause = completing > 0 && this.#handlers.hasPrefetched
+    const checksPause = outcomeCount > 0 && this.#handlers.hasPrefetched
     // Claims look only at the concurrency keys that are marked as having due jobs. `hasDueMarkers` means that more keys
     // have become due than the last claim could mark, so the next must continue even without a free slot.
     const needsNoSlot = checksPause || this.#setup.runtime.claims.hasDueMarkers
-    if (this.#countFreeSlots(completing) === 0 && !needsNoSlot) return "full"
+    if (this.#countFreeSlots(outcomeCount) === 0 && !needsNoSlot) return "full"
     if (this.#handlers.isShortOfCpu) return "shortOfCpu"
     return undefined
   }
 
-  #makeRequest(completing: number): ClaimRequest {
+  #makeRequest(outcomeCount: number): ClaimRequest {
     const { capacity, model } = this.#setup
-    const limit = Math.min(MAX_CLAIMS_PER_ITERATION, this.#countFreeSlots(completing))
+    const limit = Math.min(MAX_CLAIMS_PER_ITERATION, this.#countFreeSlots(outcomeCount))
     return {
       limit,
       prefetched: Math.min(limit, this.#handlers.prefetch.count),
@@ -152,7 +163,7 @@ export class Worker<E> {
       sharesLeases: model.isResumable !== true,
       slots: this.#handlers.laneSlots,
       isolator: this.#isolator,
-      // This count makes a worker back off when other processes are quicker, which only an idle worker should do.
+      // A worker backs off if it sees that other processes claim the jobs first. Only an idle worker should do that.
       countsRemoteClaims: this.#usedSlots === 0
     }
   }
@@ -177,8 +188,8 @@ export class Worker<E> {
     return this.#leases.size + this.#eagerStarts.count
   }
 
-  #countFreeSlots(completing: number): number {
-    return Math.max(0, this.#setup.capacity.jobs() + this.#handlers.prefetch.count - this.#usedSlots + completing)
+  #countFreeSlots(outcomeCount: number): number {
+    return Math.max(0, this.#setup.capacity.jobs() + this.#handlers.prefetch.count - this.#usedSlots + outcomeCount)
   }
 
   #runJobs(jobs: ReadonlyArray<LeasedJob>, isPaused: boolean): void {
@@ -195,11 +206,11 @@ export class Worker<E> {
   #onHandlerDone(leased: LeasedJob, outcome: HandlerOutcome | undefined): void {
     if (outcome !== undefined) return this.#loop.complete({ leased, outcome })
     this.#loop.remove(leased)
-    this.#requestScan()
+    this.#fillFreeSlot()
   }
 
   /** Makes the loop fill a free slot, unless it knows that no job waits. */
-  #requestScan(): void {
+  #fillFreeSlot(): void {
     if (!this.#maySkipQueue) this.#loop.wake()
   }
 
@@ -232,7 +243,7 @@ export class Worker<E> {
       if (!isReserved) return
       isReserved = false
       this.#eagerStarts.leave()
-      this.#requestScan()
+      this.#fillFreeSlot()
     }
     this.#eagerStarts.enter()
     tx.onEnd.push(release)

@@ -1,10 +1,10 @@
 /**
- * Tells those who wait for a tenant to become idle what a host still has to do (`store/tenant/idleChecks.ts`).
- * `checkHost` describes the unfinished work for tests, one line each. `dueOfHost` gives `Tenant.runUntilIdle` the time
- * of the next work, and starts what is due.
+ * Says whether a host still has work, so that a test does not assert too early, and `Tenant.runUntilIdle` does not
+ * return while messages wait (`store/tenant/idleChecks.ts`).
  *
- * The host may not have been notified of all work yet, so both read the store: the ready markers, which name the
- * servers with work, and the alarms, which say when their timers are due and their records expire.
+ * The host's memory is not enough for that, because the host may not have been notified of all work yet. So this module
+ * also reads the store: the _ready markers_, which name the servers with work, and the _alarms_, which say when their
+ * timers are due and their records expire.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -31,7 +31,7 @@ const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, host: Host
   const { definition } = host
   const indexes = getIndexKeys(tx.prefix, definition.name)
   const lines: Array<string> = []
-  const described = new Set<string>()
+  const describedServers = new Set<string>()
   // A ready marker alone is not work, because a busy server keeps its marker for some time.
   for (const { key } of yield* ReadyMarkers.of(indexes).range(tx, { snapshot: true })) {
     // The key is `[shard, tuid]`, or `undefined` if it is damaged.
@@ -40,7 +40,7 @@ const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, host: Host
     const keys = new ServerKeys(tx.prefix, tuid, definition)
     const name = `${definition.name} ${formatTuid(tuid)}`
     const work = yield* describeStoredWork(tx, keys, name)
-    if (work.length > 0) described.add(name)
+    if (work.length > 0) describedServers.add(name)
     lines.push(...work)
     if (lines.length >= MAX_LINES) break
   }
@@ -49,19 +49,25 @@ const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, host: Host
   }
   const [alarm] = yield* readNextAlarms(tx, indexes)
   const isDue = alarm !== undefined && dueMillisOf(alarm) <= tx.timeMillis
-  return { described, lines: isDue ? [...lines, `${definition.name}: a timer is due`] : lines }
+  return { describedServers, lines: isDue ? [...lines, `${definition.name}: a timer is due`] : lines }
 })
 
+/** For tests: describes each piece of unfinished work in one line. The host is idle if there is none. */
 export const checkHost = (host: Host): IdleCheck =>
-  Effect.map(runTransaction(host.tenant, (tx) => describeReadyServers(tx, host)), ({ described, lines }) => {
-    const running = host.activations.servers.filter(({ inFlight, name }) => !inFlight.isIdle && !described.has(name))
+  Effect.map(runTransaction(host.tenant, (tx) => describeReadyServers(tx, host)), ({ describedServers, lines }) => {
+    const running = host.activations.servers.filter(({ inFlight, name }) =>
+      !inFlight.isIdle && !describedServers.has(name)
+    )
     return [...lines, ...running.map(({ name }) => `${name}: ${RUNNING_WORK}`)]
   })
 
-/** Number of ready servers that one transaction of a due check reads. */
+/** Number of ready servers that one transaction of `findDueMillis` reads. */
 const PAGE_ROWS = 32
 
-/** Returns the earliest due time of the alarms and of the ready servers from `begin` on. It stops at work that is due. */
+/**
+ * Returns the earliest due time of the alarms and of the ready servers from the key `begin` on. It wakes the host for
+ * the due work that it finds, and then reads no further page.
+ */
 const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, BackendError> => {
   const read = Effect.fnUntraced(function*(tx: Attempt) {
     const indexes = getIndexKeys(tx.prefix, host.definition.name)
@@ -84,17 +90,24 @@ const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, Ba
       })
     )
     const millis = Math.min(alarmMillis, ...times)
-    return { millis: Math.min(millis, expiryMillis), last: millis > tx.timeMillis ? rows[PAGE_ROWS - 1] : undefined }
+    return {
+      millis: Math.min(millis, expiryMillis),
+      continueAfter: millis > tx.timeMillis ? rows[PAGE_ROWS - 1] : undefined
+    }
   })
-  return Effect.flatMap(runTransaction(host.tenant, read), ({ last, millis }) =>
-    last === undefined
+  return Effect.flatMap(runTransaction(host.tenant, read), ({ continueAfter, millis }) =>
+    continueAfter === undefined
       ? Effect.succeed(millis)
-      : Effect.map(findDueMillis(host, Bytes.keyAfter(last.rawKey)), (rest) => Math.min(millis, rest)))
+      : Effect.map(findDueMillis(host, Bytes.keyAfter(continueAfter.rawKey)), (rest) => Math.min(millis, rest)))
 }
 
-export const dueOfHost = (host: Host): DueCheck => (run) =>
+/**
+ * For `Tenant.runUntilIdle`: returns the time of the host's next work, and starts what is due. The other hosts may be
+ * dead or frozen, so this one takes all servers (`placeAll`) until that call's scope closes.
+ */
+export const dueOfHost = (host: Host): DueCheck => (callScope) =>
   Effect.flatMap(
-    Effect.andThen(host.placeAll(run), Clock.currentTimeMillis),
+    Effect.andThen(host.placeAll(callScope), Clock.currentTimeMillis),
     (now) =>
       host.activations.servers.some((server) => isRunning(server, now)) ? Effect.succeed(NOW) : findDueMillis(host)
   )

@@ -1,9 +1,13 @@
 /**
- * Writes the difference between a new state and the stored state.
+ * Writes only what a handler has changed in a state, so that adding one item to a large cart writes only that item. It
+ * walks the new value beside the old one. Each part is stored in one of three layouts, and has a function here:
  *
- * Each part of a state has one of three layouts: a term is one encoded value, assigns are stored field by field, and
- * components are stored item by item. The plan (`storagePlan.ts`) gives the layout that a part should have. The stored
- * shape (`storedShape.ts`) gives its current layout and value.
+ * - A _term_ is one encoded value, such as a number.
+ * - _Assigns_ are a struct or a record, with keys for each field.
+ * - _Components_ are a list or a map, with keys for each item.
+ *
+ * The `plan`, which is derived from the schema, gives the layout that a part should have. `previous`, a `StoredShape`,
+ * remembers the layout, the value and the size that it has in the store. Each function returns the new `StoredShape`.
  *
  * 1. A part that is the same object as before (`Object.is`) is neither encoded nor compared. The cost of a write is the
  *    changed parts, plus one pass over the references in each changed struct, record or array.
@@ -11,8 +15,9 @@
  *    nothing.
  * 3. A changed part whose stored layout differs from the plan is cleared and rewritten in full.
  * 4. A write returns the value that a subsequent read would return, and reuses the objects of unchanged parts.
- * 5. Fields that the schema does not declare (unknown fields) are preserved. An unknown field with its own key is left
- *    untouched. An unknown field inside a replaced part is copied to its replacement, even if the layout changes.
+ * 5. Fields that the schema does not declare (_unknown fields_) are preserved, because a newer deploy may have written
+ *    them. One with its own key is left untouched. One inside a replaced part is copied to its replacement, even if the
+ *    layout changes. `unknownData` is the old JSON of a part that has such fields.
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
@@ -62,7 +67,10 @@ const ONLY_CHUNK_SUFFIX = Bytes.detach(Chunks.chunkKey(Layout.termKey(new Uint8A
 
 const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Bytes.concat(prefix, ONLY_CHUNK_SUFFIX)
 
-/** Deletes the rows of a part. An `absent` part has none, nor has a `moved` one, which was stored inside its parent. */
+/**
+ * Deletes the rows of a part. An `absent` part, such as a default, has none. Nor has a `moved` one, which was stored
+ * inside its parent until that parent was split into several keys.
+ */
 const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
   if (shape.kind === "absent" || shape.kind === "moved") return
   if (shape.kind === "term" && shape.chunkCount === 1) writes.clear(onlyChunkKey(prefix))
@@ -82,17 +90,24 @@ export const writeValue = (
 ): StoredShape => {
   if (previous !== undefined && Object.is(previous.value, value)) return previous
   const target = resolvePlan(plan, value)
-  const before = previous !== undefined && previous.kind !== target.kind ? undefined : previous
-  if (previous !== undefined && before === undefined) clearStored(writes, prefix, previous)
-  // The JSON form of the old part, if it has unknown fields that the new part must keep (5).
+  const sameLayout = previous !== undefined && previous.kind !== target.kind ? undefined : previous
+  if (previous !== undefined && sameLayout === undefined) clearStored(writes, prefix, previous)
   const unknownData = getUnknownData(previous)
   switch (target.kind) {
     case "term":
-      return writeTerm(writes, target, prefix, before as TermShape | undefined, unknownData, value, path)
+      return writeTerm(writes, target, prefix, sameLayout as TermShape | undefined, unknownData, value, path)
     case "assigns":
-      return writeAssigns(writes, target, prefix, before as AssignsShape | undefined, unknownData, value, path)
+      return writeAssigns(writes, target, prefix, sameLayout as AssignsShape | undefined, unknownData, value, path)
     case "components":
-      return writeComponents(writes, target, prefix, before as ComponentsShape | undefined, unknownData, value, path)
+      return writeComponents(
+        writes,
+        target,
+        prefix,
+        sameLayout as ComponentsShape | undefined,
+        unknownData,
+        value,
+        path
+      )
   }
 }
 
@@ -267,19 +282,21 @@ const writeEntry = (
     if (entry === plan.rest) plan.checkKey?.(name, parentPath)
     return writeValue(writes, entry.plan, childPrefix, previous, input[name], path)
   }
+  // The parent's schema can check this entry, give it a default or omit it. So it is encoded inside an object that has
+  // only this entry.
   const singleEntry: Record<string, unknown> = {}
   if (isPresent) setOwnProperty(singleEntry, name, input[name])
   const data = encode(entry.codec, singleEntry, parentPath) as Record<string, unknown>
   const decoded = decode(entry.codec, data, parentPath) as Record<string, unknown>
   const isStored = Object.hasOwn(data, name)
-  const before = previous?.kind === "term" && isStored ? previous : undefined
-  if (previous !== undefined && before === undefined) clearStored(writes, childPrefix, previous)
+  const sameLayout = previous?.kind === "term" && isStored ? previous : undefined
+  if (previous !== undefined && sameLayout === undefined) clearStored(writes, childPrefix, previous)
   const value = Object.hasOwn(decoded, name) ? decoded[name] : OMITTED
   if (!isStored) return value === OMITTED ? undefined : { kind: "absent", size: 0, value }
   const term = resolvePlan(entry.plan, input[name]) as TermPlan
   const storedData = withUnknownFields(term, getUnknownData(previous), data[name], path)
-  const keys = cachedKeys(term, childPrefix, before)
-  const { chunkCount, size } = writeData(writes, childPrefix, keys, before, storedData, path)
+  const keys = cachedKeys(term, childPrefix, sameLayout)
+  const { chunkCount, size } = writeData(writes, childPrefix, keys, sameLayout, storedData, path)
   return { kind: "term", size, value, chunkCount, unknownData: retainIfUnknown(term.shape, storedData), keys }
 }
 
@@ -334,23 +351,23 @@ const writeComponents = (
   const diff = plan.isMap ? diffMap(plan, previous, value, path) : diffList(plan, previous, value, path)
   let size = previous?.size ?? writes.set(Layout.componentsKey(prefix), EMPTY, path)
   if (previous !== undefined && diff.removed.length + diff.items.length === 0) return previous
-  const before: PersistentMap.PersistentMap<ItemShape> = previous?.items ?? PersistentMap.empty
-  if (diff.removed.length > MAX_CLEARED_SINGLY && diff.removed.length === before.size) {
+  const oldItems: PersistentMap.PersistentMap<ItemShape> = previous?.items ?? PersistentMap.empty
+  if (diff.removed.length > MAX_CLEARED_SINGLY && diff.removed.length === oldItems.size) {
     // All items are removed, and one range clear is cheaper than one per item.
     clearSubtree(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
   }
   const oldItemsById = itemsById(plan, unknownData)
   const decoded: Array<unknown> = []
-  const items = PersistentMap.update(before, (put) => {
+  const items = PersistentMap.update(oldItems, (put) => {
     for (const id of diff.removed) {
       const childPrefix = Layout.itemPrefix(prefix, id, path)
       writes.clearRange(childPrefix, transientEndOf(childPrefix))
-      size -= itemSize(writes, childPrefix, id, PersistentMap.get(before, id))
+      size -= itemSize(writes, childPrefix, id, PersistentMap.get(oldItems, id))
       put(id, undefined)
     }
     for (const { id, order, value } of diff.items) {
-      const old = PersistentMap.get(before, id)
+      const old = PersistentMap.get(oldItems, id)
       const itemPath = [...path, id]
       const childPrefix = Layout.itemPrefix(prefix, id, itemPath)
       if (order !== undefined && order !== old?.order) writes.set(childPrefix, Bytes.fromLatin1(order), itemPath)

@@ -1,6 +1,7 @@
 /**
- * The limit on the size of a server's state. A state within the limit can be rewritten completely in one
- * transaction (`server/state/packs.ts`). Loading it can take several attempts (`state.ts`).
+ * Limits the size of a server's state. A transaction can write only 10 MB, so a larger state could never be rewritten
+ * as a whole, which a migration may need. A state within the limit can (`server/state/packs.ts`), although loading it
+ * can take several attempts (`state.ts`).
  */
 import * as Effect from "effect/Effect"
 import { StateError } from "../../../StateCodec.ts"
@@ -44,8 +45,11 @@ export const checkGrowth = (size: number, previousSize: number): StateError | un
   size > STATE_LIMIT_BYTES && size > previousSize ? tooLarge(size) : undefined
 
 /**
- * Replaces a state of an earlier version with `state`, which a handler derived from `migrated`. The error's reason is
- * `MigrationFailed` if the write fails only because of the size of `migrated`, so that no message is blamed for it.
+ * Writes a state for the first time after a migration from the version `from` to `to`. `migrated` is the migration's
+ * result, `draft` its encoding if there is one, and `state` what a handler has made of it.
+ *
+ * If the write is too large, either the message or the migration is to blame. The error's reason is `Rejected` for the
+ * message, and `MigrationFailed` for the migration, so that no message becomes a dead letter because of it.
  */
 export const writeMigrated = Effect.fnUntraced(function*(
   codec: StateCodec.StateCodec<unknown>,
@@ -54,16 +58,18 @@ export const writeMigrated = Effect.fnUntraced(function*(
   [from, to]: readonly [from: number, to: number]
 ): Effect.fn.Return<StateCodec.Stored<unknown>, StateError, Transaction> {
   const tx = yield* CurrentAttempt
-  const checkSize = (size: number, fits: boolean) => {
-    if (fits && size <= STATE_LIMIT_BYTES) return undefined
+  // Without an error from this function, a write that does not fit returns `undefined` below.
+  const findMessageFault = (size: number, fitsTransaction: boolean) => {
+    if (fitsTransaction && size <= STATE_LIMIT_BYTES) return undefined
     const migratedSize = (draft ?? codec.preview(prefix, undefined, migrated))?.size ?? Infinity
-    if (!fits && migratedSize > MIGRATED_STATE_BYTES) return undefined
+    const isMigrationAtFault = !fitsTransaction && migratedSize > MIGRATED_STATE_BYTES
+    if (isMigrationAtFault) return undefined
     const growthError = checkGrowth(size, migratedSize)
     if (growthError !== undefined) return growthError
     const messageBytes = tx.size + Math.max(0, size - migratedSize)
-    return !fits && messageBytes > MIGRATED_STATE_BYTES ? tooManyWrites(messageBytes) : undefined
+    return !fitsTransaction && messageBytes > MIGRATED_STATE_BYTES ? tooManyWrites(messageBytes) : undefined
   }
-  const stored = yield* codec.replaceIn(tx, prefix, state, checkSize, draft)
+  const stored = yield* codec.replaceIn(tx, prefix, state, findMessageFault, draft)
   if (stored !== undefined) return stored
   return yield* new StateError({
     operation: "encode",

@@ -1,14 +1,17 @@
 /**
- * Warns of work that no process runs, because the layer of its worker or host was forgotten or has another tenant. A _role_
- * is one thing that a process runs, as the process registry lists it.
+ * Warns of work that no process runs. If an application adds jobs, but has forgotten the worker's layer or gave it
+ * another tenant, nothing fails, and the jobs wait forever.
  *
- * Owner: the tenant layer, which has at most one _check_ for each kind of work. Creating or awaiting such work _arms_ it.
+ * Code that creates or awaits work therefore calls `expectRole`. That starts a background check, which reads at
+ * intervals whether the work still waits, and whether a live process has registered the _role_ that runs it, such as
+ * the worker of that job type.
  *
- * 1. A check looks at the store at intervals, until no work is left that could lack a process. It reads nothing if this
- *    layer has the role.
- * 2. A check warns once, and only if two looks in a row agree. The other process may only be restarting, and would then use
- *    up the one warning.
- * 3. A check keeps no process alive. Under a `TestClock`, it repeats a look only after a write or at a due time.
+ * Owner: the tenant layer, which has at most one check for each kind of work.
+ *
+ * 1. A check continues until no work is left that could lack a process. It reads nothing if this layer has the role.
+ * 2. A check warns once, and only if two reads in a row agree. The other process may only be restarting, and would then
+ *    use up the one warning.
+ * 3. A check keeps no process alive. Under a `TestClock`, it reads again only after a write or at a due time.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -30,8 +33,12 @@ import { hasRole, readWithRole, type Role } from "./registry.ts"
 const INTERVAL_MILLIS = 25_000
 
 /**
- * What a look has found. Work that is `unfinished` has a process or does not need one yet, but that can change. A number
- * is the time in milliseconds until work without a process is due.
+ * What one read of the store has found:
+ *
+ * - `settled`: no work is left that could lack a process.
+ * - `unfinished`: the work has a process or does not need one yet, but that can change.
+ * - `missing`: work waits, and no process runs it.
+ * - A number: the work has no process, and becomes due in this many milliseconds.
  */
 export type Finding = "settled" | "unfinished" | "missing" | number
 
@@ -42,14 +49,14 @@ export interface Expectation {
   readonly subject: string
   /** Says which layer to build. */
   readonly remedy: string
-  /** `isRun` reads whether a live process has the role. */
-  readonly look: (tx: Attempt, isRun: Effect.Effect<boolean>) => Effect.Effect<Finding>
+  /** Reads the state of the work. `hasProcess` reads whether a live process has the role. */
+  readonly look: (tx: Attempt, hasProcess: Effect.Effect<boolean>) => Effect.Effect<Finding>
 }
 
-/** The checks of a tenant layer. A latch is open if its check has been armed since its interval began. */
+/** The checks of a tenant layer. Each has a latch, which is open if `expectRole` was called in the current interval. */
 const checksOf = memoizeAcrossCopies("missingRoles", (_start: TenantStarter) => new Map<string, Latch.Latch>())
 
-const readIsRun = Effect.fnUntraced(function*(tx: Attempt, role: Role, clock: Clock.Clock) {
+const readHasProcess = Effect.fnUntraced(function*(tx: Attempt, role: Role, clock: Clock.Clock) {
   // Heartbeats are dormant under a `TestClock`.
   const aliveSince = getTestTime(clock) === undefined ? tx.timeMillis - LIVENESS_MILLIS : -Infinity
   return (yield* readWithRole(tx, role)).some(({ record }) => record!.renewedMillis > aliveSince)
@@ -58,28 +65,28 @@ const readIsRun = Effect.fnUntraced(function*(tx: Attempt, role: Role, clock: Cl
 const sleep = (clock: Clock.Clock, millis: number): Effect.Effect<void> =>
   Effect.callback((resume) => Effect.sync(setUnreferencedTimeout(clock, millis, () => resume(Effect.void))))
 
-/** After a warning, the check is not forgotten, so that no other begins. */
+/** Runs one check. After a warning it does not call `forget`, so that no second check begins for the same work. */
 const check = Effect.fnUntraced(
   function*(
     tenant: TenantRuntime,
     { look, remedy, role, subject }: Expectation,
-    armed: Latch.Latch,
+    hasNewWork: Latch.Latch,
     forget: () => void
   ) {
     const clock = yield* Clock.Clock
     const lookOnce = Effect.catch(
-      runTransaction(tenant, (tx) => look(tx, readIsRun(tx, role, clock)), { isPoll: true }),
+      runTransaction(tenant, (tx) => look(tx, readHasProcess(tx, role, clock)), { isPoll: true }),
       (error) => Effect.as(logDebug(`failed to check whether a process runs ${subject}`, error), "unfinished" as const)
     )
     for (let misses = 0; misses < 2;) {
-      armed.closeUnsafe()
+      hasNewWork.closeUnsafe()
       yield* sleep(clock, INTERVAL_MILLIS)
       if (hasRole(tenant, role)) return forget()
       const finding: Finding = yield* lookOnce
-      // A transaction arms the check before it commits, so this look may not have seen its work.
-      if (finding === "settled" && !armed.isOpen()) return forget()
+      // A transaction calls `expectRole` before it commits, so this read may not have seen its work.
+      if (finding === "settled" && !hasNewWork.isOpen()) return forget()
       if (finding === "unfinished") yield* awaitPollsActive
-      if (typeof finding === "number") yield* Effect.raceFirst(armed.await, sleep(clock, finding))
+      if (typeof finding === "number") yield* Effect.raceFirst(hasNewWork.await, sleep(clock, finding))
       misses = finding === "missing" ? misses + 1 : 0
     }
     const text = `work is waiting, but no live process runs ${subject} in the tenant ${JSON.stringify(tenant.path)}. ` +
@@ -89,14 +96,14 @@ const check = Effect.fnUntraced(
 )
 
 /**
- * Arms the check that `key` identifies. `expectation` is called only if that check has to start. The check judges by the
- * store, so a transaction that does not commit causes no warning.
+ * Reports new work to the check that `key` identifies, and starts that check with `expectation` unless it runs. The
+ * check judges by the store, so a transaction that does not commit causes no warning.
  */
 export const expectRole = ({ services }: Keyspace, key: string, expectation: () => Expectation): void => {
-  const start = Context.get(services, CurrentTenantStarter)
-  if (start === undefined) return
-  const checks = checksOf(start)
-  const armed = getOrCreate(checks, key, () => Latch.makeUnsafe())
-  armed.openUnsafe()
-  start(armed, (tenant) => check(tenant, expectation(), armed, () => checks.delete(key)))
+  const startOnce = Context.get(services, CurrentTenantStarter)
+  if (startOnce === undefined) return
+  const checks = checksOf(startOnce)
+  const hasNewWork = getOrCreate(checks, key, () => Latch.makeUnsafe())
+  hasNewWork.openUnsafe()
+  startOnce(hasNewWork, (tenant) => check(tenant, expectation(), hasNewWork, () => checks.delete(key)))
 }

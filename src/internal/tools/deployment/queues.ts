@@ -1,6 +1,7 @@
 /**
  * Finds the schemas of Effect's persisted queues, so that `Deployment.check` can test whether the stored elements still
- * decode. Effect gives a schema to the factory of queues, and not to their store, so the check wraps that factory.
+ * decode. Otherwise a deploy that changes a schema could leave elements that no worker can read. Effect gives a schema
+ * only to the factory of queues, and not to their store, so the check wraps that factory.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -25,7 +26,10 @@ export const RegisteredQueues = new Registry<{ readonly schema: AnyCodec; readon
   "persisted queue"
 )
 
-/** The schema can need the taker's services. The library's codec only describes the problem, because it hides secrets. */
+/**
+ * Decodes with the services of the code that calls `take`, which the schema may need. Effect's error could quote a
+ * secret, so a failure is described by decoding again with the library's codec, whose errors hide secrets.
+ */
 const makeElementCheck = (schema: AnyCodec, context: Context.Context<never>): ElementCheck => {
   const decode = Schema.decodeUnknownEffect(Schema.toCodecJson(schema))
   return (element) =>
@@ -39,7 +43,11 @@ const makeElementCheck = (schema: AnyCodec, context: Context.Context<never>): El
     })
 }
 
-/** Makes `PersistedQueue.layer` provide a factory whose queues register their schemas, and deliver no element. */
+/**
+ * Call this before the application's layer is built with `memoMap`. It stores a wrapped factory there as the result of
+ * `PersistedQueue.layer`, so the application gets that one. Each `take` then registers its queue's schema. It receives
+ * no element, because the queue's store delivers none during a deployment check.
+ */
 export const replaceQueueFactory = Effect.fnUntraced(function*(memoMap: Layer.MemoMap, scope: Scope.Scope) {
   const tenant = yield* CurrentTenant
   const build = Effect.map(PersistedQueue.makeFactory, (factory) =>

@@ -3,15 +3,12 @@
  * deployment that renames the activity "charge" would make a replay find no result for it, and charge again. Real runs
  * and `Deployment.check` share these functions, so that a check predicts what a run does.
  *
- * A _run_ is one pass through the workflow's function. An _event_, such as an activity's end or a timer, ends a _wait_
- * of that function. A _patch_ is a change guarded by `DgenWorkflow.patched`, and a replay must reach each one that an
- * earlier run has taken.
+ * The history's `marks` say which events earlier runs have waited for, received and cancelled. The driver asks in turn:
  *
- * `marks` says which events earlier runs have received, awaited and cancelled. A _primitive_ is a latch, a semaphore or
- * the like, whose release is not recorded.
- *
- * A run is _behind_ until its function is where the earlier runs have left it. If it is behind, and can receive no event,
- * it has diverged, unless something outside the execution may still let it continue.
+ * 1. `deliver`: can the function receive its next recorded event?
+ * 2. `isBehind`: if not, has it yet to reach the point where the earlier runs left it?
+ * 3. `mayCatchUp`: if so, does it only wait for something that the history does not record, such as a semaphore?
+ * 4. If not, the code has diverged, and `describeDivergence` says how.
  */
 import * as Cause from "effect/Cause"
 import * as Exit from "effect/Exit"
@@ -29,12 +26,13 @@ export const HOLD_TIMEOUT_MILLIS = 10_000
 /** Number of iterations after which a run yields to the process. */
 export const ITERATIONS_PER_SLICE = 256
 
-/** The key for which a function that has ended waits until its finalizers may run. */
+/** The key of an internal wait: a function that has ended waits here until its finalizers may run. */
 export const END = "end"
 
-/** The key for which a function then waits until the driver has encoded its value, or has interrupted its children. */
+/** The key of its next internal wait, until the driver has encoded its value, or has interrupted its children. */
 export const PREPARED = "prepared"
 
+/** The problem of a function that never waits. `BLOCKED` is that of one that waits for the wrong thing. */
 export const SPINNING = `the function has run ${MAX_OPS} operations without waiting, so it may be in an endless ` +
   "loop. In a loop, give each activity, sleep and deferred a new name in each round"
 
@@ -51,20 +49,24 @@ export const endingOf = ({ functionExit }: Run): Ending | undefined =>
   functionExit && (Exit.isSuccess(functionExit) ? "succeeded" : "failed")
 
 /**
- * Whether the replay has yet to open a wait that an earlier run had open. That is excused if fewer fibers are blocked
- * than at the suspension: a shared latch that has opened since then may win a race before its timer starts.
+ * Whether the replay has yet to wait for something that an earlier run was waiting for. That is excused if fewer fibers
+ * wait for a latch or the like than at the suspension (`blockedAtSeal`). In a race of a shared latch and a timer, for
+ * example, the latch may have opened since then, and now wins before the timer starts.
  */
 const lacksWaits = (run: Run): boolean => {
   const { fibers, marks } = run.loop
-  const isReleased = !fibers.isBusy && fibers.blockedCount < marks.blockedAtSeal && endingOf(run) !== "failed"
-  return marks.missing.size > 0 && !isReleased
+  const hasBeenUnblocked = !fibers.isBusy && fibers.blockedCount < marks.blockedAtSeal && endingOf(run) !== "failed"
+  return marks.missing.size > 0 && !hasBeenUnblocked
 }
 
-/** With `asker`, only the patches of the function itself must have been reached, and not those of its finalizers. */
-export const isBehind = (run: Run, asker?: "function"): boolean => {
+/**
+ * Whether the history has anything that the replay has not reached: an event, a wait, a cancellation, the function's
+ * end, or a call of `DgenWorkflow.patched`. With `patchesOf`, the calls in the function's finalizers do not count.
+ */
+export const isBehind = (run: Run, patchesOf?: "function"): boolean => {
   const { counts, marks } = run.loop
   const hasMarksAhead = marks.next !== undefined || marks.end !== undefined || counts.cancelled > 0
-  return hasMarksAhead || lacksWaits(run) || run.patches.findMismatch(asker) !== undefined
+  return hasMarksAhead || lacksWaits(run) || run.patches.findMismatch(patchesOf) !== undefined
 }
 
 /** Whether the finalizers of a function that has ended may run. */
@@ -85,20 +87,22 @@ export const deliver = (run: Run): boolean => {
   return run.loop.deliver()
 }
 
-const listWaits = ({ loop }: Run): ReadonlyArray<Wait> =>
+/** Returns the open waits, without those inside an activity and those that only the driver ends (`manual`). */
+const listReplayedWaits = ({ loop }: Run): ReadonlyArray<Wait> =>
   [...loop.waits.values()].filter(({ isOrdered, kind }) => isOrdered && kind !== "manual")
 
 /**
- * Whether a run that is behind must wait for a semaphore or another primitive, which others can hold for any time. The
- * primitive may also be the function's own. A function that has done something unexpected therefore waits only while
- * `isPatient`: for `HOLD_TIMEOUT_MILLIS` after its latest event.
+ * Whether a run that is behind should keep waiting, because a fiber waits for a semaphore, a latch or the like. Other
+ * executions can hold that for any time, but changed code may also have blocked itself. So if the function has ended
+ * early or waits for an unexpected event, the run waits only while `isPatient`: for `HOLD_TIMEOUT_MILLIS` after its
+ * latest event.
  */
 export const mayCatchUp = (run: Run, { isPatient }: { readonly isPatient: boolean }): boolean => {
   const { fibers, isCaughtUp, marks } = run.loop
   if (fibers.blockedCount === 0 || isCaughtUp) return false
   if (isPatient) return true
   const hasEndedEarly = run.functionExit !== undefined && !run.isFinalizing
-  return !hasEndedEarly && !listWaits(run).some(({ id }) => marks.isUnexpected(id))
+  return !hasEndedEarly && !listReplayedWaits(run).some(({ id }) => marks.isUnexpected(id))
 }
 
 const describeHistory = (run: Run): string | undefined => {
@@ -108,7 +112,7 @@ const describeHistory = (run: Run): string | undefined => {
   }
   if (next !== undefined) return `the history continues with ${formatEvent(keyOfId(next.id))}`
   if (lacksWaits(run)) return `an earlier run has waited for ${formatEvent(keyOfId(missing!))}`
-  const cancelled = listWaits(run).find(({ wasCancelled }) => wasCancelled)
+  const cancelled = listReplayedWaits(run).find(({ wasCancelled }) => wasCancelled)
   return cancelled && `an earlier run has cancelled ${formatEvent(cancelled.key)}`
 }
 
@@ -119,7 +123,7 @@ const describeCode = (run: Run): string => {
     const defect = hasSecret(run.owner.workflow.payloadSchema) ? undefined : exit.cause.reasons.find(Cause.isDieReason)
     return defect === undefined ? "fails" : `fails (${sanitizeText(formatThrownMessage(defect.defect), 500)})`
   }
-  const waits = listWaits(run)
+  const waits = listReplayedWaits(run)
   const unexpected = waits.filter(({ id }) => run.loop.marks.isUnexpected(id))
   const names = (unexpected.length > 0 ? unexpected : waits).slice(0, MAX_NAMED_WAITS).map(({ key, kind }) =>
     `${kind === "call" ? "calls" : "waits for"} ${formatEvent(key)}`

@@ -1,10 +1,10 @@
 /**
- * The snapshots from which transaction attempts read. Each snapshot is a REPEATABLE READ READ ONLY transaction in
- * PostgreSQL.
+ * The snapshots from which transaction attempts read. Each is a REPEATABLE READ READ ONLY transaction in PostgreSQL,
+ * and holds a connection. One for each attempt would exhaust the pool, so the attempts of one _partition_ (normally a
+ * tenant) that start at the same time share a snapshot.
  *
- * Attempts in one _partition_ (normally a tenant) share a snapshot, so that hundreds of them need only one connection.
  * They must not join late: if a snapshot is taken, a write commits, and the writer's next transaction then joined that
- * snapshot, it would not see its own write. An _incarnation_ is a period without a restart, a failover or a restore.
+ * snapshot, it would not see its own write.
  *
  * Owner: the attempts that have joined the snapshot. It ends when the last attempt leaves or when it reaches the
  * transaction time limit.
@@ -19,11 +19,13 @@
  *    while, so that one attempt cannot repeatedly cause others to fail.
  * 5. An _urgent_ attempt, such as a heartbeat, has its own snapshot on one of the connections for commits, which no
  *    transaction body can exhaust.
- * 6. A snapshot belongs to one incarnation, which its first query verifies. It delivers no rows after that has ended.
- * 7. _Pending commits_ are writes that an application's own SQL transaction has committed to a side table. If the first
- *    query finds any, they are applied and the snapshot is taken again. Any that remain were committed after its
- *    attempts began, so the attempts are ordered before them.
- * 8. A snapshot can contain commits that are not known to be durable. Each read reports whether it overlaps one.
+ * 6. A restart, a failover or a restore can lose commits. A snapshot therefore belongs to one period between such
+ *    events, an _incarnation_, which its first query verifies. It delivers no rows after that period has ended.
+ * 7. An application's own SQL transaction commits its writes to a side table, where reads do not see them. If the first
+ *    query finds such _pending commits_, they are applied and the snapshot is taken again. Any that remain were
+ *    committed after its attempts began, so the attempts are ordered before them.
+ * 8. A snapshot can contain commits that are not known to be durable (_unconfirmed_). Each read reports whether it
+ *    overlaps one.
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
@@ -100,7 +102,7 @@ const readArguments = (requests: ReadonlyArray<SnapshotReadRequest>, hints: Hint
 }
 
 /** A read without a conflict may lie outside its snapshot's partition, as when a store is copied. */
-const isIn = (partition: Partition, { key, range }: SnapshotReadRequest): boolean =>
+const liesInPartition = (partition: Partition, { key, range }: SnapshotReadRequest): boolean =>
   range === undefined
     ? key === undefined || partitionOf(key) === partition
     : partitionOf(range.begin) === partition && isWithinPartition(partition, range)
@@ -173,9 +175,9 @@ export class Snapshot {
   /** Whether every commit in the snapshot is known to be durable. */
   #isDurable = false
   #connection: Connection | undefined
-  #pendingReads: Array<SnapshotReadRequest> = []
+  #unsentReads: Array<SnapshotReadRequest> = []
   #isReading = false
-  #hasAppliedPending = false
+  #hasAppliedPendingCommits = false
   /** The time at which the snapshot got its connection. It is `Infinity` until then, so the time limit does not run. */
   #startedMillis = Infinity
   #timer: NodeJS.Timeout | undefined
@@ -197,7 +199,7 @@ export class Snapshot {
   /** Enqueues a read. Reads complete in request order, each exactly once. */
   read(request: SnapshotReadRequest): void {
     if (this.#failure !== undefined) return request.onFailure(this.#failure)
-    this.#pendingReads.push(request)
+    this.#unsentReads.push(request)
     if (this.#isReading) return
     this.#isReading = true
     setImmediate(() => {
@@ -210,40 +212,40 @@ export class Snapshot {
     this.#releaseIfDone()
   }
 
-  /** Sends pending reads until none remain. */
+  /** Sends the waiting reads until none remain. */
   async #sendReads(): Promise<void> {
     let requests: ReadonlyArray<SnapshotReadRequest> = []
     try {
       if (this.#connection === undefined) await this.#connect()
-      while (this.#pendingReads.length > 0) {
+      while (this.#unsentReads.length > 0) {
         if (this.#failure !== undefined) throw this.#failure
         if (this.#leftCount === this.joinedCount) throw closedError()
         this.#checkIncarnation()
-        requests = this.#pendingReads.splice(0)
+        requests = this.#unsentReads.splice(0)
         const hints = this.#hints(requests)
-        const isFirst = this.version === undefined
+        const isFirstQuery = this.version === undefined
         const { isReadOnly } = this.#manager.incarnations
-        if (isFirst && isReadOnly) await this.#manager.incarnations.checkFormat(this.#connection!, BEGIN)
+        if (isFirstQuery && isReadOnly) await this.#manager.incarnations.checkFormat(this.#connection!, BEGIN)
         // A read that names the incarnation also reports the version, and which results may not be durable.
         const incarnation = this.#isDurable || isReadOnly ? null : this.incarnation
-        const isInPartition = requests.every((request) => isIn(this.#partition, request))
+        const isInPartition = requests.every((request) => liesInPartition(this.#partition, request))
         const values = [bytea(this.#partition), incarnation, ...readArguments(requests, hints), String(isInPartition)]
         const read = this.#manager.readStatement(values)
-        const knownVersion = this.#manager.incarnations.versionCache.highest(this.#partition)
-        const rows = await this.#connection!.execute(isFirst && !isReadOnly ? [BEGIN, read] : [read])
+        const highestSeenVersion = this.#manager.incarnations.versionCache.highest(this.#partition)
+        const rows = await this.#connection!.execute(isFirstQuery && !isReadOnly ? [BEGIN, read] : [read])
         this.#checkIncarnation()
-        const hasPending = rows[0]?.[0] === PENDING_ROW
-        if (hasPending && !this.#hasAppliedPending) {
+        const hasPendingCommits = rows[0]?.[0] === PENDING_ROW
+        if (hasPendingCommits && !this.#hasAppliedPendingCommits) {
           await this.#applyPendingCommits()
-          this.#pendingReads = [...requests, ...this.#pendingReads]
-        } else this.#deliverRows(requests, hints, hasPending ? rows.slice(1) : rows, knownVersion)
+          this.#unsentReads = [...requests, ...this.#unsentReads]
+        } else this.#deliverRows(requests, hints, hasPendingCommits ? rows.slice(1) : rows, highestSeenVersion)
         requests = []
       }
     } catch (cause) {
       const isStatementError = !isConnectionLost(cause) && this.#connection?.isLost === false
       if (isStatementError) this.#suspendSharing()
       this.#failure = toAttemptError(cause, "read")
-      for (const request of [...requests, ...this.#pendingReads.splice(0)]) request.onFailure(this.#failure)
+      for (const request of [...requests, ...this.#unsentReads.splice(0)]) request.onFailure(this.#failure)
     }
     this.#isReading = false
     this.#releaseIfDone()
@@ -251,7 +253,7 @@ export class Snapshot {
 
   /** Applies the pending commits and starts again. The connection is released first, because the commit needs one. */
   async #applyPendingCommits(): Promise<void> {
-    this.#hasAppliedPending = true
+    this.#hasAppliedPendingCommits = true
     this.#release()
     await this.#manager.pendingCommits.apply(this.#partition)
     await this.#connect()
@@ -288,7 +290,7 @@ export class Snapshot {
     requests: ReadonlyArray<SnapshotReadRequest>,
     hints: Hints,
     rows: ReadonlyArray<Row>,
-    knownVersion: bigint
+    highestSeenVersion: bigint
   ): void {
     // The SQL function `read` numbers the reads from 1, keys before ranges.
     const order = requests.filter(({ key }) => key !== undefined)
@@ -317,7 +319,8 @@ export class Snapshot {
     this.#isDurable = unconfirmed === undefined
     if (this.version === undefined) {
       this.version = this.#commitId?.version ?? 0n
-      this.#manager.incarnations.checkProgress(this.version, knownVersion)
+      // A version below one that was seen before shows that commits were lost, which ends the incarnation.
+      this.#manager.incarnations.checkProgress(this.version, highestSeenVersion)
       this.#checkIncarnation()
       this.#manager.incarnations.versionCache.update(this.#partition, this.version)
     }

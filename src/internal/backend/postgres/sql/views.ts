@@ -4,9 +4,15 @@
  * The store's tables hold only binary keys and values. The views decode them into rows such as `servers` and `jobs`, so
  * that a store can be inspected with any SQL client.
  *
- * A stored key is a packed tuple: a tenant's prefix, a letter for the kind of object, a name, and further _elements_. A
- * _server_ is a durable actor, addressed by the name of its definition and its _tuid_. In all builders, `s` is the
- * quoted schema name. Positions in SQL arrays and in `substr` start at 1.
+ * A stored key is a packed tuple: a tenant's prefix, a letter for the kind of object, a name, and further _elements_.
+ * The queries walk these keys like folders, with the fragments of `viewBuilders.ts`:
+ *
+ * - `names("j")` gives each tenant `t` with each name `n` under a letter: "s" for servers, "d" for the rows of their
+ *   definitions, "j" for job types and "f" for workflows.
+ * - `children(prefix)` gives a row for each element that follows a prefix, such as each job's id.
+ * - `fields(value, count)` decodes a stored array into `numbers`, from position 1, and the bytes of field `count`
+ *   (`rest`).
+ * - `once(expression)` names a value, as the column `v`.
  *
  * 1. A view reads only key ranges below a tenant's prefix, and the table of tenant paths. It finds the names, tuids or
  *    ids of a range with one index probe each, which skips their other keys.
@@ -29,7 +35,7 @@ import * as Literals from "./literals.ts"
 import { key, makeBuilders, ROW_BYTES, toNumber } from "./viewBuilders.ts"
 import { workQuery } from "./workView.ts"
 
-const tenantsQuery = (s: string): string => `SELECT t.tenant, t.path FROM ${makeBuilders(s).tenants}`
+const tenantsQuery = (schema: string): string => `SELECT t.tenant, t.path FROM ${makeBuilders(schema).tenants}`
 
 /**
  * Builds the view `servers`, with a row for each server `c`.
@@ -41,10 +47,12 @@ const tenantsQuery = (s: string): string => `SELECT t.tenant, t.path FROM ${make
  *   ("pop").
  * - `m.v` is `[attempts, sending time]` of the oldest queued message.
  */
-const serversQuery = (s: string): string => {
-  const { children, count, counter, fields, get, names, once, subtree, time } = makeBuilders(s)
+const serversQuery = (schema: string): string => {
+  const { children, count, counter, fields, get, names, once, subtree, time } = makeBuilders(schema)
   const counterOf = (name: string) => counter(key("c.prefix", name))
-  const head = `(SELECT ${s}.decode_message((SELECT string_agg(r.value, '' ORDER BY r.key) FROM ${subtree("i.prefix")}))
+  const oldestMessage = `(SELECT ${schema}.decode_message((SELECT string_agg(r.value, '' ORDER BY r.key) FROM ${
+    subtree("i.prefix")
+  }))
     FROM ${children(key("c.prefix", "item"))} i LIMIT 1)`
   // A server's first few timers share its row "agenda", whose byte 30 counts them (`server/storage/agenda/row.ts`).
   // "timerCount" counts the timers that have rows of their own.
@@ -59,19 +67,19 @@ const serversQuery = (s: string): string => {
         ${stateBytes} AS state_bytes, (SELECT sum(${ROW_BYTES}) FROM ${subtree("c.prefix")}) AS size_bytes
       FROM ${names("s")}, ${children("n.prefix")} c, ${once(header)} h,
         ${once(`(${fields(lock, 5)}).numbers`)} l,
-        ${once(head)} m`
+        ${once(oldestMessage)} m`
 }
 
 /**
  * Builds the view `dead_letters`: the messages that servers have given up on. `c` is a server that has some, `l` is one
  * of them, and `f` has its fields `[format, attempts, time, cause, message]`. Field 2 of the message is its tag.
  */
-const deadLettersQuery = (s: string): string => {
-  const { children, count, fields, names, time } = makeBuilders(s)
+const deadLettersQuery = (schema: string): string => {
+  const { children, count, fields, names, time } = makeBuilders(schema)
   const tagElement = `${bytesSql([Code.string])} || (${fields("f.rest", 2)}).rest || ${ZERO}`
   const serverPrefix = `${key("t.prefix", "s")} || n.packed || c.packed`
   return `SELECT t.tenant, n.name AS definition, c.element AS tuid, encode(substr(l.packed, 2), 'hex') AS id,
-        ${s}.to_name((${s}.decode_element(${tagElement}, 0)).element) AS tag,
+        ${schema}.to_name((${schema}.decode_element(${tagElement}, 0)).element) AS tag,
         ${count("f.numbers[2]")} AS attempts, ${time("f.numbers[3]")} AS dead_lettered_at
       FROM ${names("d")}, ${children(key("n.prefix", "dead"))} c,
         ${children(key(serverPrefix, "dead"))} l, ${fields("l.value", 5)} f`
@@ -81,8 +89,8 @@ const deadLettersQuery = (s: string): string => {
  * Builds the view `jobs`. `c` is the job, and `f.n` has the fields of its row (`jobs/storage/row.ts`): 2 is the state,
  * 4 the priority, 5 the due time, 8 the attempts, 10 and 11 when it was added and ended, and 14 the size of its data.
  */
-const jobsQuery = (s: string): string => {
-  const { children, count, fields, names, time } = makeBuilders(s)
+const jobsQuery = (schema: string): string => {
+  const { children, count, fields, names, time } = makeBuilders(schema)
   const priority = count("f.n[4]")
   const endedAt = `CASE WHEN f.state IN ('finished', 'dead') THEN ${time("f.n[11]")} END`
   const stateNames = JOB_STATES.map((state, n) => `WHEN ${n} THEN '${state}'`).join(" ")
@@ -98,31 +106,31 @@ const jobsQuery = (s: string): string => {
  * Builds the view `job_counts`. Durable actions that have no job yet count as pending. Their counter is under the
  * letter "a", by the definition and the action's tag, which both are in the job type's name.
  */
-const jobCountsQuery = (s: string): string => {
-  const { counter, names } = makeBuilders(s)
+const jobCountsQuery = (schema: string): string => {
+  const { counter, names } = makeBuilders(schema)
   const actionsPrefix = `${key("t.prefix", "a")} || a.name`
   const waitingActions = counter(`${key(actionsPrefix, "tag")} || a.tag`)
   const definition = `substr(n.packed, ${ACTION_TYPE.length + 1}, e.next - ${ACTION_TYPE.length})`
   return `SELECT t.tenant, n.name AS type, c.pending + GREATEST(0, (SELECT ${waitingActions}
-          FROM ${s}.decode_element(n.packed, ${ACTION_TYPE.length}) e, LATERAL (SELECT ${definition} AS name,
+          FROM ${schema}.decode_element(n.packed, ${ACTION_TYPE.length}) e, LATERAL (SELECT ${definition} AS name,
             substr(n.packed, e.next + 1, GREATEST(0, length(n.packed) - e.next - 1)) AS tag) a
           WHERE ${IS_ACTION})) AS pending, c.running, c.finished, c.dead,
-        ${oldestDue(s)} AS oldest_due_at
-      FROM ${names("j")}, ${countsByState(s)} c
+        ${oldestDue(schema)} AS oldest_due_at
+      FROM ${names("j")}, ${countsByState(schema)} c
       WHERE NOT ${IS_WORKFLOW}`
 }
 
-const workflowsQuery = (s: string): string =>
-  `SELECT t.tenant, ${workflowName(s)} AS workflow,
-        ${oldestDue(s)} AS oldest_due_at
-      FROM ${makeBuilders(s).names("j")} WHERE ${IS_WORKFLOW}`
+const workflowsQuery = (schema: string): string =>
+  `SELECT t.tenant, ${workflowName(schema)} AS workflow,
+        ${oldestDue(schema)} AS oldest_due_at
+      FROM ${makeBuilders(schema).names("j")} WHERE ${IS_WORKFLOW}`
 
 /**
  * Builds the view `workflow_executions`. An _execution_ is one started instance of a workflow. An entry of the index
  * "status" is `[status u, start time b, execution id c]`, and `h.v` is the execution's state row, a MessagePack map.
  */
-const workflowExecutionsQuery = (s: string): string => {
-  const { children, fieldOfMap, get, names, once, time } = makeBuilders(s)
+const workflowExecutionsQuery = (schema: string): string => {
+  const { children, fieldOfMap, get, names, once, time } = makeBuilders(schema)
   const startedAt = time(toNumber("b.element"))
   const statuses = children(key("n.prefix", "status"))
   return `SELECT t.tenant, n.name AS workflow, c.name AS id, u.name AS status, ${startedAt} AS started_at,
@@ -131,7 +139,7 @@ const workflowExecutionsQuery = (s: string): string => {
         ${once(get(`(${key("n.prefix", "state")} || c.packed)`))} h`
 }
 
-const VIEWS: Record<string, readonly [comment: string, query: (s: string) => string]> = {
+const VIEWS: Record<string, readonly [comment: string, query: (schema: string) => string]> = {
   tenants: ["One row for each tenant.", tenantsQuery],
   servers: ["One row for each server, with its queue and its sizes in bytes.", serversQuery],
   dead_letters: ["One row for each dead letter, without its payload and its error.", deadLettersQuery],
@@ -166,16 +174,16 @@ const TABLE_COMMENTS = {
 export const VIEW_NAMES = Object.keys(VIEWS)
 
 /** These run only in a new store. In a running one they would wait for a VACUUM or a REINDEX of their table. */
-export const tableComments = (s: string): ReadonlyArray<string> =>
+export const tableComments = (schema: string): ReadonlyArray<string> =>
   Object.entries(TABLE_COMMENTS).map(([name, text]) =>
-    `COMMENT ON TABLE ${s}.${name} IS ${Literals.text(`effect-dgen: ${text}`)}`
+    `COMMENT ON TABLE ${schema}.${name} IS ${Literals.text(`effect-dgen: ${text}`)}`
   )
 
 /** Returns the statements that create or replace the views, their functions and their comments. */
-export const viewStatements = (s: string): ReadonlyArray<string> => [
-  ...decodeStatements(s),
+export const viewStatements = (schema: string): ReadonlyArray<string> => [
+  ...decodeStatements(schema),
   ...Object.entries(VIEWS).flatMap(([name, [comment, query]]) => [
-    `CREATE OR REPLACE VIEW ${s}.${name} AS ${query(s)}`,
-    `COMMENT ON VIEW ${s}.${name} IS ${Literals.text(comment)}`
+    `CREATE OR REPLACE VIEW ${schema}.${name} AS ${query(schema)}`,
+    `COMMENT ON VIEW ${schema}.${name} IS ${Literals.text(comment)}`
   ])
 ]

@@ -1,8 +1,9 @@
 /**
- * A server instance: the in-memory state of one server that runs in this process.
+ * What a process keeps in memory for one server that it runs, and the functions that stop it. The consumer works
+ * through the queue, while _direct_ messages (inline calls, priority messages and `info`) bypass it. They share this
+ * one object, so that they use one cached state, take turns instead of conflicting, and all notice a stop.
  *
- * An inline call is handled in its caller's process if the queue is empty. An out-of-band message (priority or info)
- * overtakes the queue. Both are direct messages. A guest makes inline calls to servers that another process hosts.
+ * Stopping an instance changes nothing in the store: the server's state and queue remain.
  *
  * Owner: `api/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
  * inline calls and out-of-band messages share it.
@@ -10,7 +11,7 @@
  * 1. `cache` holds the server's record (its header row and its state) as the latest commit left it. Only `record.ts`
  *    decides whether it is current.
  * 2. Transactions that run handlers hold `mutex`, so they run one at a time in this process (`mutex.ts`).
- * 3. `ended` completes once. After that, no message is dequeued and no call of this handle keeps waiting.
+ * 3. `ended` completes once. After that, no message is dequeued and no call to this instance keeps waiting.
  *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
  *    then interrupted (`core/consumer/shutdown.ts`).
  */
@@ -47,6 +48,7 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   /** The definition name and the tuid, formatted for logs. */
   readonly name: string
   readonly behaviour: Behaviour
+  /** The handlers of actions, locks and dead letters. */
   readonly effects: SideEffectHandlers
   readonly options: Omit<Options, "tuid">
   /** The tuid that application code receives, or an `UnreadableState` if `keys.tuid` does not decode. No handler runs then. */
@@ -69,7 +71,10 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly occupancy: Occupancy | undefined
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
-  /** Whether a host or a guest runs this instance. False for the instance of a `callTx`, although its definition is hosted. */
+  /**
+   * Whether a host runs this instance, or a _guest_: a process that handles only its own inline calls to a server that
+   * another process hosts. It is false for the instance of a `callTx`, although its definition is hosted.
+   */
   readonly runsOnHostOrGuest: boolean
   /** The services of the host that runs this instance. A guest has none. */
   readonly hostServices?: HostServices | undefined
@@ -82,7 +87,7 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
    * (`extensions/transactional/attemptStates.ts`).
    */
   readonly cache: StateEntry
-  /** How many inline batches in a row found the cache current and the server idle (`core/inline/directReads.ts`). */
+  /** How many batches of inline calls in a row found the cache current and the server idle (`directReads.ts`). */
   hitStreak: number
   /**
    * Whether the store may have a load failure: a row that says that the state could not be read. On a host, a
@@ -99,7 +104,7 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   isConsumerIdle: boolean
 }
 
-/** Signals that a handle or a host has stopped, which ends the calls that wait on it. */
+/** Signals that an instance or a host has stopped, which ends the calls that wait on it. */
 interface ShutdownSignal {
   readonly ended: Deferred.Deferred<StopInfo>
   /** The listeners of waiting calls. The list is created for the first call. */
@@ -122,14 +127,15 @@ export interface HostServices extends ShutdownSignal {
   readonly hasOtherVersions: Effect.Effect<boolean>
   /** What the host knows about the recorded load failures of its definition. */
   readonly loadFailures: { readonly mayExist: boolean; onRecorded(): void }
+  /** The host's limits on locked handlers and on actions that run at once. */
   readonly lockLimit: Limit
   readonly actionLimit: Limit
 }
 
-/** The reason why a handle has stopped. */
+/** The reason why an instance has stopped. */
 export interface StopInfo {
   readonly reason: string
-  /** Replaces `reason` for the handle's owner. It can quote a message, so no caller gets it. */
+  /** Replaces `reason` for the code that started the server. It can quote a message, so no caller gets it. */
   readonly ownerReason?: string | undefined
   readonly killed: boolean
 }
@@ -140,7 +146,7 @@ export const NO_SIDE_EFFECTS: SideEffectHandlers = { actions: new Map(), locked:
 /** Creates a server instance. The instance of a `callTx` exists only for that call, and takes no other messages. */
 export const make = (
   parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "hostServices"> & {
-    readonly isCallee?: boolean
+    readonly isForCallTx?: boolean
     readonly runsOnHostOrGuest?: boolean
   }
 ): ServerInstance => ({
@@ -160,7 +166,7 @@ export const make = (
   mutex: new Mutex(),
   waitingTurn: undefined,
   hasBacklog: false,
-  occupancy: parts.isCallee === true ? undefined : Occupancy.acquire(parts),
+  occupancy: parts.isForCallTx === true ? undefined : Occupancy.acquire(parts),
   onEnd: undefined,
   metrics: getServerMetrics(parts.definition.name),
   ended: Deferred.makeUnsafe<StopInfo>(),
@@ -175,7 +181,7 @@ export const make = (
   wakeIdle: undefined
 })
 
-const end = (server: ServerInstance, info: StopInfo): void => {
+const stopWith = (server: ServerInstance, info: StopInfo): void => {
   if (!signalShutdown(server, info)) return
   server.cache.close()
   server.occupancy?.release(server)
@@ -183,18 +189,18 @@ const end = (server: ServerInstance, info: StopInfo): void => {
   server.wakeIdle?.()
 }
 
-/** Stops a server's handle, unless it has stopped. Every caller receives `reason`, so it must not quote a message or a state. */
+/** Stops an instance, if it still runs. Every caller receives `reason`, so it must not quote a message or a state. */
 export const stop = (server: ServerInstance, reason: string, ownerReason?: string): void =>
-  end(server, { reason, ownerReason, killed: false })
+  stopWith(server, { reason, ownerReason, killed: false })
 
-/** Stops the handle of a server that was killed. Has no effect if the handle has already stopped. */
+/** Stops the instance of a server whose stored data was deleted, unless it has stopped. */
 export const stopKilled = (server: ServerInstance): void =>
-  end(server, { reason: "the server was killed", killed: true })
+  stopWith(server, { reason: "the server was killed", killed: true })
 
-const recordUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
+const storeLoadFailure = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
   Effect.ensuring(recordLoadFailure(server, failure), Effect.sync(() => server.hostServices?.loadFailures.onRecorded()))
 
-/** Stops the handle of a server whose state cannot be read. No failed delivery attempt is recorded. */
+/** Stops the instance of a server whose state cannot be read. No failed delivery attempt is recorded. */
 export const stopUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> => {
   const text = `${server.name}: stopping, because the state cannot be read`
   const stopAndReport = Effect.suspend(() => {
@@ -207,22 +213,22 @@ export const stopUnreadable = (server: ServerInstance, failure: UnreadableState)
       : Effect.void
   })
   return logError(text, failure.error).pipe(
-    Effect.andThen(recordUnreadable(server, failure)),
+    Effect.andThen(storeLoadFailure(server, failure)),
     Effect.ensuring(stopAndReport)
   )
 }
 
-/** Records that a host cannot load a state, and makes the next load delete that record. */
+/** Stores why a host cannot load a state, without stopping the instance. The next successful load deletes that row. */
 export const reportUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> => {
   server.mayHaveLoadFailure = true
   server.cache.drop()
-  return recordUnreadable(server, failure)
+  return storeLoadFailure(server, failure)
 }
 
-/** Returns whether a server's handle has stopped. */
+/** Returns whether an instance has stopped. */
 export const isEnded = (server: ServerInstance): boolean => Deferred.isDoneUnsafe(server.ended)
 
-/** Returns the error for operations on a stopped handle. */
+/** Returns the error for operations on a stopped instance. */
 export const toStopError = (server: ServerInstance, info: StopInfo): ServerStopped | ServerKilled | BackendError => {
   if (info.killed) return new ServerKilled(serverIdentity(server))
   return server.tenant.recovery.finalError ?? new ServerStopped({ ...serverIdentity(server), reason: info.reason })

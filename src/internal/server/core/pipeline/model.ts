@@ -1,7 +1,11 @@
 /**
- * The inputs and results of the message pipeline (`apply.ts`), which runs the handlers of a batch in one transaction. A
- * `MessageSource` hides where the messages come from, so that all follow the same rules. A direct message is one that
- * bypasses the queue: an inline call, or a priority or info message.
+ * The types that the steps of the pipeline (`apply.ts`) pass to each other. The pipeline runs the handlers of several
+ * messages in one transaction:
+ *
+ * 1. A `MessageSource` gives it one `Delivery` after the other. The source hides whether they come from the queue or
+ *    bypass it (_direct_ messages), so that all messages follow the same rules.
+ * 2. Each handled message is added to the attempt's `Batch` as an `AppliedMessage`.
+ * 3. The transaction returns a `FinishedBatch`. If it fails instead, `BatchProgress` tells which message to blame.
  */
 import type * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
@@ -43,11 +47,14 @@ export interface MessageSource {
    * with other batches and can be rolled back.
    */
   readonly kind: "queue" | "direct" | "lock" | "transaction"
-  /** Whether the server has another host. A message that locks or requests an ordinary action then fails with `GuestCrash`. */
+  /**
+   * Whether this process only handles its own calls to a server that another process hosts. It runs no side effects, so
+   * a message that locks or requests an action that is not durable fails with `GuestCrash`.
+   */
   readonly isGuest?: boolean
   /** Returns the message at `index`, or `undefined` to end the batch. */
   readonly next: (index: number) => Delivery | undefined
-  /** The time for which the attempt has waited for its first reads. It extends the time limit of the batch. */
+  /** How long the attempt has waited for its first reads. The slower the store, the longer the batch may run. */
   readonly waitedMillis?: number | undefined
   /** Number of messages that were read from the queue. */
   readonly queuedCount?: number
@@ -67,7 +74,10 @@ export class BatchProgress {
   startedCount = 0
   /** True after the last message, when a failure can no longer be attributed to one message. */
   isFinishing = false
-  /** True while the attempt loads the stored state or writes a migrated one. No message causes a limit error then. */
+  /**
+   * True while the attempt loads the stored state or writes a migrated one. If the transaction then exceeds a limit of
+   * the store, the state is the cause, and no message is blamed.
+   */
   isInStateTransfer = false
   /** The invoker of the attempt's handlers. */
   invoker: HandlerInvoker | undefined = undefined
@@ -92,7 +102,7 @@ export class BatchProgress {
 /** A message that the transaction has applied. */
 export interface AppliedMessage {
   readonly delivery: Delivery
-  /** `undefined` if the message was dropped without running its handler. */
+  /** What the handler has returned, or `undefined` if the message was dropped without running its handler. */
   readonly handled: HandlerResult | undefined
   readonly outcome: HandlerResult["outcome"] | "crash" | "staleTimer" | "duplicate" | "expired"
   /** The encoded reply, unless the message is not a call or its reply comes later. */
@@ -111,6 +121,7 @@ export interface Batch {
   readonly invoker: HandlerInvoker
   readonly progress: BatchProgress
   readonly source: MessageSource
+  /** The server's header and state before the first message. */
   readonly loaded: LoadedRecord
   readonly applied: Array<AppliedMessage>
   /** Returns a state as it would be read from the store, or `undefined` if it does not match the schema. */
@@ -123,7 +134,7 @@ export interface Batch {
   endMillis: number
   /**
    * The number of messages after which the batch ends. It is `Infinity` until time runs out for the batch or for its
-   * look-ahead, the trial run that prefetches its reads.
+   * _look-ahead_: a trial run of the handlers, which finds the keys that they read, to fetch those in one round trip.
    */
   maxCount: number
   /** Whether the current message has waited for a look-ahead, so that the time limit starts again after it. */
@@ -150,5 +161,6 @@ export interface FinishedBatch {
   readonly applied: ReadonlyArray<AppliedMessage>
   /** The lock that the last message acquired. */
   readonly acquired: AcquiredLock | undefined
+  /** The server's header and state after the last message. */
   readonly saved: ServerRecord
 }

@@ -159,7 +159,7 @@ const runCall = (
     tenant: tx.keyspace as TenantRuntime,
     effects: NO_SIDE_EFFECTS,
     options: CALLEE_OPTIONS,
-    isCallee: true
+    isForCallTx: true
   })
   server.cache.copy(states.get(definition, keys))
   const progress = new BatchProgress()

@@ -3,8 +3,8 @@
  * event cause one read. A follower is a stream that waits for new events at the end of the log. The log's head is the
  * watched key that each append changes.
  *
- * A shared page can be out of date. One follower reads a page, the server is killed, and a slower follower asks for the
- * same page. The cache must not give it the erased events (3).
+ * A shared page can be out of date. One follower reads a page, the server is killed (deleted), and a slower follower
+ * asks for the same page. The cache must not give it the erased events (3).
  *
  * Owner: the followers of the log in one tenant layer. The first creates the instance, and the last closes its scope.
  *
@@ -17,9 +17,9 @@
  * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
  * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. It also counts in the
  *    process's memory budget for caches, because followers that have stopped reading never wait.
- * 6. The followers that a proxy runs for its remote clients have an instance of their own. Its pages are small and have
- *    the server's access period, which shows whether the client is still authorized, and only some of its reads run at
- *    a time, because clients decide how many followers there are.
+ * 6. The followers that a proxy runs for its remote clients have an instance of their own. Clients decide how many
+ *    there are, so their pages are small, and only some of their reads run at a time. Each page also has the server's
+ *    _access period_, which changes when a client's authorization ends, as when the server is deleted.
  */
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
@@ -95,16 +95,16 @@ export interface StreamPage extends LogPage {
   readonly period?: AccessPeriod
 }
 
-/** Reads one page. A `proxied` page also has the access period of that server. */
+/** Reads one page. For a proxy's follower, pass `proxiedServer`, whose access period the page then also has. */
 export const readPage = (
   tenant: TenantRuntime,
   log: EventLogKeys,
   { isRequest = false, ...query }: Pick<LogQuery, "after"> & Partial<LogQuery> & { readonly isRequest?: boolean },
-  proxied?: ServerKeys
+  proxiedServer?: ServerKeys
 ): Effect.Effect<StreamPage, PageError> => {
   const read = (size: typeof PAGE) => withAttempt((tx) => readLog(tx, log, { ...size, ...query }))
-  if (proxied === undefined) return retryRead(tenant, log, transact(tenant, read(PAGE), { isRequest }))
-  const period = withAttempt((tx) => readAccessPeriod(tx, proxied, log))
+  if (proxiedServer === undefined) return retryRead(tenant, log, transact(tenant, read(PAGE), { isRequest }))
+  const period = withAttempt((tx) => readAccessPeriod(tx, proxiedServer, log))
   const both = Effect.zipWith(read(PROXIED_PAGE), period, (page, period) => ({ ...page, period }), { concurrent: true })
   return retryRead(tenant, log, proxiedReads(tenant).withPermit(transact(tenant, both)))
 }
@@ -114,10 +114,10 @@ interface Read {
   /** Set when the read has succeeded. */
   page: LogPage | undefined
   /** The order in which the read started, or `Infinity` before it starts. */
-  number: number
-  /** The epoch, and the number of changes of the head, when the read started. */
+  sequence: number
+  /** The store's epoch, and how often the log's head had changed, when the read started. */
   epoch: number
-  changes: number
+  headChanges: number
 }
 
 /** The read that continues from a position, and the number of its events that precede that position. */
@@ -136,24 +136,24 @@ const positionKey = (id: EventId | undefined): string => id === undefined ? "" :
 class FollowedLog {
   readonly #tenant: TenantRuntime
   readonly #log: EventLogKeys
-  readonly #proxied: ServerKeys | undefined
+  readonly #proxiedServer: ServerKeys | undefined
   readonly #scope: Scope.Scope
   #changed = Deferred.makeUnsafe<void>()
-  readonly #cachedPages = new Map<string, CachedPage>()
+  readonly #pagesByPosition = new Map<string, CachedPage>()
   /** The reads that have ended, oldest first, with their size and the keys of their cached pages. */
-  readonly #cached = new Map<Read, { readonly bytes: number; readonly keys: ReadonlyArray<string> }>()
+  readonly #endedReads = new Map<Read, { readonly bytes: number; readonly keys: ReadonlyArray<string> }>()
   #cachedBytes = 0
   readonly #cacheEntry: CacheEntry<FollowedLog>
-  #reads = 0
+  #startedReadCount = 0
   #firstReadAfterKill = 0
-  #changes = 0
+  #headChanges = 0
   #followers = 0
-  #waiting = 0
+  #waitingFollowers = 0
 
-  constructor(tenant: TenantRuntime, log: EventLogKeys, proxied: ServerKeys | undefined, scope: Scope.Scope) {
+  constructor(tenant: TenantRuntime, log: EventLogKeys, proxiedServer: ServerKeys | undefined, scope: Scope.Scope) {
     this.#tenant = tenant
     this.#log = log
-    this.#proxied = proxied
+    this.#proxiedServer = proxiedServer
     this.#scope = scope
     const budget = Context.get(tenant.context, CurrentCacheBudget)
     this.#cacheEntry = new CacheEntry<FollowedLog>(budget, this, (log) => log.#evict(0))
@@ -161,31 +161,31 @@ class FollowedLog {
 
   /** Adds a follower, which must later call `leave`. */
   join(): NextPage {
-    const firstRead = this.#reads
+    const firstRead = this.#startedReadCount
     this.#countFollowers(1)
     return (after) =>
       Effect.suspend(() => {
         const { closedError } = this.#tenant.keyWatcher
         if (closedError !== undefined) return Effect.fail(closedError)
-        const cached = this.#cachedPages.get(positionKey(after))
+        const cached = this.#pagesByPosition.get(positionKey(after))
         const isUsable = cached !== undefined && this.#isUsable(cached, Math.max(firstRead, this.#firstReadAfterKill))
         const { offset, read } = isUsable ? cached : this.#startRead(after, cached?.read)
         return Effect.map(
           Deferred.await(read.result),
-          (page) => ({ ...page, events: page.events.slice(offset), changed: this.#awaitChange(read.changes) })
+          (page) => ({ ...page, events: page.events.slice(offset), changed: this.#awaitChange(read.headChanges) })
         )
       })
   }
 
   leave(): void {
     this.#countFollowers(-1)
-    if (this.#followers === this.#waiting) this.#evict(0)
+    if (this.#followers === this.#waitingFollowers) this.#evict(0)
   }
 
   /** Wakes the followers, because the head may have changed. */
   wake(): void {
-    this.#changes++
-    this.#waiting = 0
+    this.#headChanges++
+    this.#waitingFollowers = 0
     const changed = this.#changed
     this.#changed = Deferred.makeUnsafe()
     Deferred.doneUnsafe(changed, Exit.void)
@@ -193,7 +193,7 @@ class FollowedLog {
 
   /** Discards what was read so far, because the log's server may have been killed. */
   invalidate(): void {
-    this.#firstReadAfterKill = this.#reads
+    this.#firstReadAfterKill = this.#startedReadCount
     this.#evict(0)
   }
 
@@ -205,21 +205,21 @@ class FollowedLog {
 
   /** Whether a cached page is recent enough to miss no earlier commit and to contain no erased event. */
   #isUsable({ offset, read }: CachedPage, firstRead: number): boolean {
-    const hasStarted = read.number !== Infinity
+    const hasStarted = read.sequence !== Infinity
     if (!hasStarted) return true
-    if (read.number < firstRead || read.epoch !== this.#tenant.backend.timeline.epoch) return false
+    if (read.sequence < firstRead || read.epoch !== this.#tenant.backend.timeline.epoch) return false
     const isAtEnd = read.page?.events.length === offset
-    return !isAtEnd || read.changes === this.#changes
+    return !isAtEnd || read.headChanges === this.#headChanges
   }
 
   /** Waits for the log to change. The last follower to wait empties the cache, so an idle log holds no events. */
-  #awaitChange(changes: number): Effect.Effect<void> {
+  #awaitChange(headChanges: number): Effect.Effect<void> {
     return Effect.suspend(() => {
-      if (changes !== this.#changes) return Effect.void
-      this.#waiting++
-      if (this.#waiting === this.#followers) this.#evict(0)
+      if (headChanges !== this.#headChanges) return Effect.void
+      this.#waitingFollowers++
+      if (this.#waitingFollowers === this.#followers) this.#evict(0)
       const stopWaiting = Effect.sync(() => {
-        if (changes === this.#changes) this.#waiting--
+        if (headChanges === this.#headChanges) this.#waitingFollowers--
       })
       return Effect.onInterrupt(Deferred.await(this.#changed), () => stopWaiting)
     })
@@ -227,24 +227,25 @@ class FollowedLog {
 
   /** Starts a read after the one that it replaces has ended. The followers that arrive until then share it. */
   #startRead(after: EventId | undefined, previous: Read | undefined): CachedPage {
-    const read: Read = { result: Deferred.makeUnsafe(), page: undefined, number: Infinity, epoch: 0, changes: 0 }
+    const read: Read = { result: Deferred.makeUnsafe(), page: undefined, sequence: Infinity, epoch: 0, headChanges: 0 }
     const cached = { read, offset: 0 }
-    this.#cachedPages.set(positionKey(after), cached)
+    this.#pagesByPosition.set(positionKey(after), cached)
     const run = Effect.gen({ self: this }, function*() {
       if (previous !== undefined) yield* Effect.exit(Deferred.await(previous.result))
       yield* Effect.yieldNow
-      read.number = this.#reads
-      this.#reads++
+      read.sequence = this.#startedReadCount
+      this.#startedReadCount++
       read.epoch = this.#tenant.backend.timeline.epoch
-      read.changes = this.#changes
-      const page = yield* readPage(this.#tenant, this.#log, { after }, this.#proxied)
+      read.headChanges = this.#headChanges
+      const page = yield* readPage(this.#tenant, this.#log, { after }, this.#proxiedServer)
       read.page = page
       // Tells the watcher which watched keys exist, so that it does not miss their deletion. The head exists if the log
       // has an event, or retention has deleted (trimmed) one.
       const { keyWatcher } = this.#tenant
       const hasHead = page.events.length > 0 || !sameValue(page.trimmed ?? after ?? LOG_START, LOG_START)
       if (hasHead) keyWatcher.observe(this.#log.head)
-      if (page.period?.incarnation !== undefined) keyWatcher.observe(this.#proxied!.header)
+      // An `incarnation` shows that the server exists, and so does its header row.
+      if (page.period?.incarnation !== undefined) keyWatcher.observe(this.#proxiedServer!.header)
       return page
     })
     Fiber.runIn(runForkClean(this.#tenant.context)(run), this.#scope).addObserver((exit) => {
@@ -263,38 +264,44 @@ class FollowedLog {
     const bytes = events.reduce((sum, { size }) => sum + size + OVERHEAD_BYTES, OVERHEAD_BYTES)
     this.#evict(MAX_CACHE_BYTES - bytes)
     keys.forEach((key, offset) => {
-      if ((this.#cachedPages.get(key)?.read.number ?? -1) < read.number) this.#cachedPages.set(key, { read, offset })
+      if ((this.#pagesByPosition.get(key)?.read.sequence ?? -1) < read.sequence) {
+        this.#pagesByPosition.set(key, { read, offset })
+      }
     })
-    this.#cached.set(read, { bytes, keys })
+    this.#endedReads.set(read, { bytes, keys })
     this.#cachedBytes += bytes
     this.#cacheEntry.use(DECODED_FACTOR * this.#cachedBytes)
   }
 
   #evict(maxBytes: number): void {
-    for (const [read, { bytes, keys }] of this.#cached) {
+    for (const [read, { bytes, keys }] of this.#endedReads) {
       if (this.#cachedBytes <= maxBytes) return
-      for (const key of keys) if (this.#cachedPages.get(key)?.read === read) this.#cachedPages.delete(key)
-      this.#cached.delete(read)
+      for (const key of keys) if (this.#pagesByPosition.get(key)?.read === read) this.#pagesByPosition.delete(key)
+      this.#endedReads.delete(read)
       this.#cachedBytes -= bytes
     }
     this.#cacheEntry.remove()
   }
 }
 
-const makeFollowedLog = Effect.fnUntraced(function*(tenant: TenantRuntime, log: EventLogKeys, proxied?: ServerKeys) {
-  const followed = new FollowedLog(tenant, log, proxied, yield* Scope.Scope)
-  const wakeKeys = proxied === undefined ? [log.head] : [log.head, ...accessPeriodKeys(proxied)]
-  const listen = () => [
-    tenant.keyWatcher.listen(log.shared.killWatch, () => followed.invalidate()),
-    ...wakeKeys.map((key) => tenant.keyWatcher.listen(key, () => followed.wake()))
-  ]
-  yield* Effect.acquireRelease(Effect.sync(listen), (stops) => Effect.sync(() => stops.forEach((stop) => stop())))
-  return followed
-})
+const makeFollowedLog = Effect.fnUntraced(
+  function*(tenant: TenantRuntime, log: EventLogKeys, proxiedServer?: ServerKeys) {
+    const followed = new FollowedLog(tenant, log, proxiedServer, yield* Scope.Scope)
+    const wakeKeys = proxiedServer === undefined ? [log.head] : [log.head, ...accessPeriodKeys(proxiedServer)]
+    const listen = () => [
+      tenant.keyWatcher.listen(log.shared.killWatch, () => followed.invalidate()),
+      ...wakeKeys.map((key) => tenant.keyWatcher.listen(key, () => followed.wake()))
+    ]
+    yield* Effect.acquireRelease(Effect.sync(listen), (stops) => Effect.sync(() => stops.forEach((stop) => stop())))
+    return followed
+  }
+)
 
 /** Follows a log until the scope closes. */
-export const followLog = Effect.fnUntraced(function*(tenant: TenantRuntime, log: EventLogKeys, proxied?: ServerKeys) {
-  const key = `${proxied ? "proxied " : ""}events ${Bytes.toLatin1(log.prefix)}`
-  const followed = yield* acquireShared(tenant, key, makeFollowedLog(tenant, log, proxied))
-  return yield* Effect.acquireRelease(Effect.sync(() => followed.join()), () => Effect.sync(() => followed.leave()))
-})
+export const followLog = Effect.fnUntraced(
+  function*(tenant: TenantRuntime, log: EventLogKeys, proxiedServer?: ServerKeys) {
+    const key = `${proxiedServer ? "proxied " : ""}events ${Bytes.toLatin1(log.prefix)}`
+    const followed = yield* acquireShared(tenant, key, makeFollowedLog(tenant, log, proxiedServer))
+    return yield* Effect.acquireRelease(Effect.sync(() => followed.join()), () => Effect.sync(() => followed.leave()))
+  }
+)

@@ -1,14 +1,17 @@
 /**
- * The tables of a server's timers. `Timers` orders them by due time, for firing. `TimerIds` has an id record for each,
- * by which it is replaced or cancelled. A server with a few small timers keeps them in one row instead, its agenda, and
- * uses only `TimerMessageKeys` until that agenda is split (`storage/agenda/agenda.ts`).
+ * The rows of a server's timers. A server keeps a few small timers in one row, its _agenda_ (`agenda/agenda.ts`). When
+ * they no longer fit there, the agenda is _split_, and each timer gets two rows here: one in `Timers`, by due time, for
+ * firing, and an _id record_ in `TimerIds`, by which it is replaced or cancelled. Only `TimerMessageKeys` is used
+ * before a split too.
  *
- * 1. `version` is the read version of the transaction that set the timer, and `index` is a counter within that
- *    transaction. Timers with the same due time therefore sort in the order in which they were set, regardless of
- *    clocks. The generation distinguishes timers of transactions with the same read version.
- * 2. Each time a timer is set, its id record gets a unique generation. The timer's message carries that generation and
- *    is valid only while the id record still has it. After a timer's last firing, the id record stays until
- *    the message is handled.
+ * A timer fires by adding a message to the queue. If it is cancelled or replaced while that message waits, the message
+ * must not be handled. Each setting of a timer therefore has a unique token, its _generation_.
+ *
+ * 1. Timers with the same due time sort in the order in which they were set, regardless of clocks. For that, the key
+ *    has the read `version` of the transaction that set the timer, and a counter within it, `index`. The generation
+ *    distinguishes timers of transactions with the same read version.
+ * 2. A timer's message carries the generation, and is valid only while the id record still has it. After a timer's last
+ *    firing, the id record therefore stays until the message is handled.
  */
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
@@ -87,10 +90,12 @@ const TimerValue = Value.fields({
   message: Schema.Uint8Array
 }, { format: FORMAT })
 
-const version = Key.kind<number | bigint>((element) => typeof element === "number" || typeof element === "bigint")
+const versionElement = Key.kind<number | bigint>((element) =>
+  typeof element === "number" || typeof element === "bigint"
+)
 
 export const Timers = Table.make(ServerSpace, "timer", {
-  key: [Key.number("due time"), version("version"), Key.number("index"), Key.bytes("generation")],
+  key: [Key.number("due time"), versionElement("version"), Key.number("index"), Key.bytes("generation")],
   value: Value.chunked(TimerValue),
   about: "The timers of a split agenda, in order of due time."
 })
@@ -170,7 +175,9 @@ export const write = (tx: Attempt, keys: Keys, timer: StoredTimer, previous: Tim
   TimerIds.of(keys).set(tx, [timer.id], toIdRecord(timer, Chunks.countChunks(bytes.length)))
 }
 
-/** Deletes the rows of a timer. With `keepsMessage`, its id record stays until that message is handled. */
+/**
+ * Deletes the rows of a timer. With `keepsMessage`, its id record stays, so that its queued message is still valid (2).
+ */
 export const remove = (tx: Attempt, keys: Keys, id: string, record: TimerIdRecord, keepsMessage: boolean): void => {
   clearChunks(tx, keys, record)
   if (record.position !== undefined) TimerCount.of(keys).add(tx, [], -1)

@@ -6,31 +6,30 @@
  * retry deposits again. The retry instead finds the first attempt's id in the marker, and returns that attempt's
  * result.
  *
+ * A commit whose response was lost may also still be on its way, and arrive much later. It has a read conflict on its
+ * marker, so a later write or deletion of that marker makes it fail. Most of the rules below use this.
+ *
  * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
  *
- * 1. A marker is created in the store before a transaction first uses it. If the marker is missing later, another
- *    process deleted it because this process had given no sign of life for too long, and so had _expired_. The commit
- *    that creates a marker writes an empty value and has a read conflict on the marker. If that commit is delayed until
- *    the marker is in use, it conflicts and does not overwrite the marker.
+ * 1. A marker is created, with an empty value, before its first use. If it is missing later, another process has
+ *    deleted it, because this one gave no sign of life for too long (it _expired_). The creation has a read conflict on
+ *    the marker too, so a delayed creation cannot overwrite a marker that is in use.
  * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
- *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which. An idempotent
- *    attempt has only the read conflict. It can be applied before its retry, but never after it.
- * 3. Only the transaction that owns a marker sets it. After an attempt with an unknown commit result, the next attempt
- *    writes the marker even if it is read-only or its body fails. The delayed commit then conflicts, so a
- *    transaction that was reported as not applied is never applied later.
- * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is recreated before its next use. This interval is much
- *    shorter than the time after which a marker expires. A marker from before a restore or a failover (an earlier
- *    _epoch_) is also recreated, because the store may have lost it. A layer that runs something such as a host or a
- *    worker (`hasRoles`) sends heartbeats and does not expire. Its markers are not recreated for their age, so that its
- *    periodic reads cause no commit.
- * 5. If a transaction ends with an unknown commit result, its marker is _in doubt_, and is deleted before another
- *    transaction gets a marker. The delayed commit has then been applied or will conflict, so its writes cannot appear
- *    after a later transaction has found them missing. The marker is never reused, so a delayed deletion is harmless.
- *    The deletion does not wait for the layer's _recovery_ (its repairs after a new epoch), because the recovery's own
- *    transactions wait for the deletion.
- * 6. If an interrupted transaction leaves a write in flight, that commit ends before another transaction gets a marker.
- *    A deletion would not stop it, because it may not have its snapshot yet, and only a later write causes a conflict.
- *    The commit itself waits only for the store and for transactions that have their markers.
+ *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which. An attempt that is
+ *    harmless to repeat (`isIdempotent`) has only the conflict: it can be applied before its retry, but not after.
+ * 3. Only the transaction that owns a marker sets it. After an unknown result, the next attempt writes the marker even
+ *    if it is read-only or its body fails. So a transaction that was reported as not applied is never applied later.
+ * 4. A marker is created again before its next use if the store may no longer have it. That is so after a restore or a
+ *    failover (a new _epoch_), and after `MARKER_REFRESH_MILLIS`, long before the process can expire. The age does not
+ *    count in a layer that runs a host or a worker (`hasRoles`): its heartbeats keep it from expiring, and its periodic
+ *    reads should cause no commit.
+ * 5. If a transaction gives up with an unknown result, its writes must not appear after a later transaction has found
+ *    them missing. Its marker, now _in doubt_, is therefore deleted before another transaction gets a marker. It is
+ *    never reused, so a delayed deletion is harmless. The deletion does not wait for the layer's _recovery_ (its
+ *    repairs in a new epoch), because the recovery's own transactions wait for the deletion.
+ * 6. For the same reason, the commit of an interrupted transaction ends before another transaction gets a marker. A
+ *    deletion would not stop that commit if it has no snapshot yet, because only a later write causes a conflict. This
+ *    cannot deadlock: the commit waits only for the store and for transactions that already have their markers.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -124,8 +123,11 @@ interface HeartbeatSource {
   readonly onMarkerReleased: () => void
 }
 
-/** A marker is created only after the layer's recovery, which may have to create the tenant again (`recovery.ts`). */
-interface Target {
+/**
+ * Where markers are stored. A marker is created only after the layer's recovery, which may have to create the tenant
+ * again (`recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is removed.
+ */
+interface MarkerStore {
   readonly backend: Keyspace["backend"]
   readonly recovery?: { readonly await: Effect.Effect<void, BackendError>; recordRefusal(): void } | undefined
 }
@@ -152,7 +154,7 @@ export class CommitMarkerPool {
    * writes it may still reach the store.
    */
   withMarker<A, E>(
-    keyspace: Target,
+    store: MarkerStore,
     clock: Clock.Clock,
     use: (marker: CommitMarker) => Effect.Effect<A, E>
   ): Effect.Effect<A, E | BackendError> {
@@ -160,15 +162,15 @@ export class CommitMarkerPool {
       if (this.#interruptedCommits.size > 0) {
         return Effect.flatMap(
           Fiber.awaitAll([...this.#interruptedCommits]),
-          () => this.withMarker(keyspace, clock, use)
+          () => this.withMarker(store, clock, use)
         )
       }
       if (this.#inDoubt.length > 0) {
-        return Effect.flatMap(this.#deleteInDoubt(keyspace, clock), () => this.withMarker(keyspace, clock, use))
+        return Effect.flatMap(this.#deleteInDoubt(store, clock), () => this.withMarker(store, clock, use))
       }
-      const now = storeTimeMillis(keyspace.backend, clock)
+      const now = storeTimeMillis(store.backend, clock)
       const marker = this.#free.pop() ?? this.#makeMarker()
-      const { epoch } = keyspace.backend.timeline
+      const { epoch } = store.backend.timeline
       const isFresh = () => {
         const maxAgeMillis = this.#heartbeat.hasRoles ? Infinity : MARKER_REFRESH_MILLIS
         return now - marker.writtenMillis < maxAgeMillis && marker.epoch === epoch && !this.#heartbeat.isClosed
@@ -205,7 +207,7 @@ export class CommitMarkerPool {
       ] as const
       const onWritten = () => this.#heartbeat.onWritten(now, epoch)
       // The read conflict rejects a delayed duplicate, which would overwrite the marker while it is in use.
-      const created = commitWithRetries(keyspace, clock, rows, [Bytes.singleKeyRange(marker.key)], onWritten)
+      const created = commitWithRetries(store, clock, rows, [Bytes.singleKeyRange(marker.key)], onWritten)
       return Effect.flatMap(created, () => {
         marker.writtenMillis = now
         marker.epoch = epoch
@@ -221,7 +223,7 @@ export class CommitMarkerPool {
   }
 
   /** Deletes the markers in doubt, so that their delayed commits conflict. All transactions that wait share one commit. */
-  #deleteInDoubt({ backend, recovery }: Target, clock: Clock.Clock): Effect.Effect<void, BackendError> {
+  #deleteInDoubt({ backend, recovery }: MarkerStore, clock: Clock.Clock): Effect.Effect<void, BackendError> {
     const deleted = Effect.withFiber(({ context }) => {
       if (this.#inDoubt.length === 0) return Effect.void
       if (this.#deletion === undefined || this.#deletion.pollUnsafe() !== undefined) {
@@ -240,7 +242,7 @@ export class CommitMarkerPool {
 
 /** Commits a request that is safe to repeat. `onCommit` runs even if the caller has been interrupted. */
 const commitWithRetries = (
-  { backend, recovery }: Target,
+  { backend, recovery }: MarkerStore,
   clock: Clock.Clock,
   mutations: ReadonlyArray<Mutation>,
   readConflicts: CommitRequest["readConflicts"],
