@@ -15,7 +15,7 @@ export const StripeLive = Layer.effect(
 export class NotPaid extends Schema.TaggedError<NotPaid>()("NotPaid", { reason: Schema.String }) {}
 
 /** Stripe has answered with an error. Without a `statusCode`, it has not answered. */
-class RequestFailed extends Schema.TaggedError<RequestFailed>()("RequestFailed", {
+export class RequestFailed extends Schema.TaggedError<RequestFailed>()("RequestFailed", {
   message: Schema.String,
   code: Schema.optional(Schema.String),
   statusCode: Schema.optional(Schema.Int)
