@@ -1,9 +1,10 @@
 /**
- * Deletes queued messages and dead letters that will never be handled, and _releases_ the timers that sent them.
+ * Deletes messages that will never be handled, such as dead letters, without leaving the ids of their timers taken.
  *
- * A timer's _id record_ is the row that says that a timer with this id exists. After the last firing, it lasts as long
- * as the timer's message, also as a dead letter. If the message were deleted without it, `ifExists: "ignore"` would
- * never set that timer again.
+ * After a timer's last firing, a row keeps its id taken for as long as its message exists, also as a dead letter. If
+ * only the message were deleted, `ifExists: "ignore"` would never set that timer again. To _release_ a timer is to
+ * delete that row. A transaction that releases timers ends with `afterRelease`, which cleans up what the server no
+ * longer needs for timers.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../base/encoding/bytes.ts"
@@ -15,7 +16,7 @@ import * as Queue from "./queue.ts"
 
 const PAGE_LETTERS = 100
 
-/** Deletes the id record of the message's timer, if that timer fires no more. A repeating timer continues. */
+/** Frees the id of the message's timer, if that timer fires no more. A repeating timer continues. */
 export const releaseTimer = (tx: Attempt, keys: QueueKeys, message: Uint8Array): Effect.Effect<unknown> => {
   const timer = Envelopes.tryDecode(message)?.timer
   return timer === undefined ? Effect.void : keys.timers.release(tx, timer)
@@ -36,7 +37,11 @@ interface Progress {
   readonly cursor: string | undefined
 }
 
-/** Deletes the dead letters of timers in one page. The last page deletes all dead letters. */
+/**
+ * One transaction can clear all dead letters at once, but cannot read them all to release their timers. So each page
+ * but the last deletes only the dead letters that timers have sent, and the last page clears all that remain. If the
+ * server has no timer to release, no page is read.
+ */
 const discardPage = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, from: string | undefined) {
   const counter = DeadLetterCount.prefixOf(keys)
   if (yield* keys.timers.mayHaveFired(tx)) {

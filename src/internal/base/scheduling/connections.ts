@@ -1,16 +1,19 @@
 /**
- * Delays the library's next _time slice_, about 10 ms of work (`scheduler.ts`), while incoming connections wait.
- * Node.js accepts one connection in each iteration of its event loop. With a time slice in each iteration, a busy
- * process would accept fewer than 100 a second. The others, health checks among them, would wait in the kernel until
- * they time out.
+ * Keeps a busy process accepting connections. Node.js accepts only one in each iteration of its event loop, and the
+ * library's scheduler would put a _task_ of about 10 ms into each iteration (`scheduler.ts`). The process would then
+ * accept fewer than 100 connections a second. The others, health checks among them, would wait in the kernel until they
+ * time out.
+ *
+ * So if a connection has just been accepted, more may be waiting, and the next task is put off by another iteration.
+ * That repeats until an iteration accepts nothing, or until the time for accepting is up.
  */
 import * as Effect from "effect/Effect"
 import { systemClock } from "../platform/effectInternals.ts"
 
 /**
- * After a task, connections are accepted for at most as long as it took, or for this time. Reading and rejecting requests
- * costs time too, and without a bound, a flood of them would leave none for the admitted calls. The minimum exceeds a time
- * slice, because the first requests can start their work at once, and the others should then wait in the process.
+ * The time for accepting after a task is as long as that task took, but at least this long. Without an upper bound,
+ * reading and rejecting a flood of requests would leave no time for the admitted calls. The minimum is longer than a
+ * task, because the first requests can start their work at once, and the others should still be accepted.
  */
 const MIN_ACCEPT_MILLIS = 15
 
@@ -23,13 +26,13 @@ const IDLE_TASK_MILLIS = 1
 /** The iterations in which Node.js reads the end of a stream, ends its own side, and closes the socket. */
 const CLOSE_ITERATIONS = 3
 
-/** A request is read in the iteration after the one that accepted its connection, so about one time slice later. */
-const RECENT_MILLIS = 50
+/** A request is read in the iteration after the one that accepted its connection, so about one task later. */
+const RECENT_ACCEPT_MILLIS = 50
 
-let acceptedMillis = -Infinity
+let lastAcceptMillis = -Infinity
 let acceptUntilMillis: number | undefined
 let isSubscribed = false
-let hasAccepted = false
+let hasAcceptedSinceCheck = false
 
 /** Runs a task in the next iteration of the event loop, or a little later if connections are waiting. */
 export const scheduleAfterAccepts = (task: () => void): void => {
@@ -37,8 +40,8 @@ export const scheduleAfterAccepts = (task: () => void): void => {
     isSubscribed = true
     const channels = globalThis.process?.getBuiltinModule?.("node:diagnostics_channel")
     channels?.subscribe("net.server.socket", () => {
-      hasAccepted = true
-      acceptedMillis = performance.now()
+      hasAcceptedSinceCheck = true
+      lastAcceptMillis = performance.now()
     })
   }
   setImmediate(runUnlessAccepting, task)
@@ -46,8 +49,8 @@ export const scheduleAfterAccepts = (task: () => void): void => {
 
 const runUnlessAccepting = (task: () => void): void => {
   const startMillis = performance.now()
-  const mayHaveMore = hasAccepted
-  hasAccepted = false
+  const mayHaveMore = hasAcceptedSinceCheck
+  hasAcceptedSinceCheck = false
   acceptUntilMillis ??= startMillis + MIN_ACCEPT_MILLIS
   if (mayHaveMore && startMillis < acceptUntilMillis) return scheduleAfterAccepts(task)
   task()
@@ -65,7 +68,7 @@ const nextIteration = Effect.callback<void>((resume) => {
  * that worked for such requests would never catch up with the waiting connections.
  */
 export const noticeClosedConnections: Effect.Effect<void> = Effect.clockWith((clock) =>
-  clock !== systemClock || performance.now() - acceptedMillis > RECENT_MILLIS
+  clock !== systemClock || performance.now() - lastAcceptMillis > RECENT_ACCEPT_MILLIS
     ? Effect.void
     : Effect.replicateEffect(nextIteration, CLOSE_ITERATIONS, { discard: true })
 )

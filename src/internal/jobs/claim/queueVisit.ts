@@ -1,11 +1,12 @@
 /**
- * One claim's view of one queue: its due jobs, its running jobs, and the limits of its concurrency key. A _claim_ is
- * the transaction in which a worker takes due jobs. It asks the visit how many more jobs the key may start.
+ * Tells a _claim_, the transaction in which a worker takes due jobs, how many jobs it may start from the queue of one
+ * concurrency key, such as one customer. The visit reads the key's running jobs, its limits and its pause, and counts
+ * what the claim takes, so that all workers together keep to those limits.
  *
- * A queue is divided into _lanes_, such as new and retried jobs, and a _level_ is one priority of one lane. Claims find
- * a key through its stored _markers_, one for each level that may have due jobs. To spare later claims a useless visit,
- * this one can replace a marker: by a _wake entry_, which brings it back when the next job is due, or by a _hold_,
- * which does so when the key's limit has room again (`storage/readyKeys.ts`).
+ * A claim cannot read every key's queue. It visits only those with a stored _marker_, which says that one `Level` of
+ * the queue may have due jobs. (A level is one priority of one _lane_, such as the new or the retried jobs.) If a visit
+ * finds nothing to start, later claims should not come in vain. So `removeMarker` and `hold` replace the marker by a
+ * row that brings it back when the next job is due, or when the key's limit has room again (`storage/readyKeys.ts`).
  *
  * Owner: the claim. A visit reads from the snapshot, and adds conflicts only for what the claim then relies on. Claims
  * that look at the same key without taking a job from it therefore do not conflict.
@@ -23,7 +24,7 @@ import { logKey, RateLog } from "../storage/rateLimits.ts"
 import * as ReadyKeys from "../storage/readyKeys.ts"
 import { QueueCursor } from "./queueCursor.ts"
 
-/** A ready marker that a claim has read. */
+/** A marker that a claim has read. */
 export interface Marker extends Level {
   readonly key: Uint8Array
 }
@@ -44,6 +45,7 @@ export class QueueVisit {
   #pausedUntilMillis = -Infinity
   #mayHaveOwnLimits = false
 
+  /** With `fixedDueAt`, only the jobs that are due by that time count as due. */
   constructor(jobScope: JobScope, concurrencyKey: Tuple.Element | undefined, fixedDueAt: number | undefined) {
     this.#jobScope = jobScope
     this.concurrencyKey = concurrencyKey
@@ -102,7 +104,7 @@ export class QueueVisit {
   }
 
   /**
-   * Replaces a marker by a wake entry for the level's next job, if there is one. The level must have no due job left.
+   * Removes the marker of a level that has no due job left. If it has a later job, the marker returns at its due time.
    */
   removeMarker(marker: Marker): void {
     const next = this.cursor.laterEntries.find((entry) => isSameLevel(entry, marker))
@@ -112,7 +114,7 @@ export class QueueVisit {
     if (next !== undefined) ReadyKeys.setWakeEntry(this.#jobScope, this.concurrencyKey!, marker, next.scheduledAt)
   }
 
-  /** Replaces the marker of a lane that has no room by a hold. Returns the time at which the hold ends. */
+  /** Takes a marker away while its lane has no room. Returns when it comes back, or `Infinity` if that is unknown. */
   hold(marker: Marker): Effect.Effect<number> {
     const obstacle = this.#obstacleOf(marker.lane)
     const isTimed = obstacle.reason !== "maxRunning"

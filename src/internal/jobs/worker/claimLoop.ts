@@ -53,7 +53,7 @@ import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { JobRows } from "../storage/row.ts"
 import { completeJobs, type Completion, CompletionQueue, prefetchCompletions } from "./completer.ts"
 import { closeRecord, type HeldRecord, keysOfRecord } from "./heldRecords.ts"
-import { checkWorker, dueOfWorker } from "./idleCheck.ts"
+import { checkWorker, checkWorkerDueTime } from "./idleCheck.ts"
 import { type LeaseCallbacks, type LeasedJob, LeaseManager, makeLeasedJob } from "./leases.ts"
 import { reportBusySlots } from "./slotGauge.ts"
 
@@ -368,7 +368,7 @@ export class ClaimLoop {
     const lastScan = () => this.#isHoldingBack ? undefined : this.#lastScan
     const check = checkWorker(runtime, () => ({ leased: this.leases.jobs, lastScan: lastScan() }))
     const idleCheck = Effect.suspend(() => wantsJobs() || this.leases.size > 0 ? check : Effect.succeed([]))
-    const dueCheck = dueOfWorker(runtime, idleCheck, () => {
+    const dueCheck = checkWorkerDueTime(runtime, idleCheck, () => {
       if (!wantsJobs()) return Infinity
       const millis = lastScan()?.nextDueAt ?? NOW
       // A job that a handler has left to another version of the application is tried here once more after a short

@@ -1,12 +1,11 @@
 /**
- * Renews and deletes the lease records that a worker holds. A _lease record_ is a row with one heartbeat for one job,
- * or for several jobs of a claim (`storage/leaseRecords.ts`). If the heartbeat stops, a background loop, the _rescuer_,
- * expires their leases. A _run_ lasts from a job's claim until it stops running, and is identified by the `token` in
- * the job's row.
+ * A worker's side of the leases of its running jobs: renewing them, and deleting them when the jobs have ended. Leases
+ * are stored in _lease records_. Each is a row with a list of job ids and one heartbeat, so that one write renews many
+ * jobs (`storage/leaseRecords.ts`). When a heartbeat stops, the rescuer finds the jobs through that list. A running job
+ * that no record lists would therefore never be rescued.
  *
- * Both operations decide from the rows of the jobs, and not from what the worker remembers. Suppose that the worker
- * finishes a job, and the store loses that commit in a failover. The job is running again, and if the worker dropped it
- * from the record, no rescuer would ever find it.
+ * So a job is dropped from a record only if the job's own row shows that it no longer runs under that lease. What the
+ * worker remembers is not enough: it may have finished the job in a commit that the store then lost in a failover.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -23,6 +22,7 @@ import {
 } from "../storage/leaseRecords.ts"
 import { JobRows, type StoredJobRow } from "../storage/row.ts"
 
+/** A job that this worker runs, with the fencing token that it got for this attempt. */
 interface HeldJob {
   readonly job: { readonly id: Tuple.Element }
   readonly token: Uint8Array
@@ -37,7 +37,7 @@ export interface HeldRecord<J extends HeldJob> {
 }
 
 /**
- * Identifies the record of a job's run within a worker. A token alone does not, because the jobs that one transaction
+ * Returns the key of a job's record in a worker's map. A token alone does not, because the jobs that one transaction
  * starts without a claim all have the same token.
  */
 export const recordKeyOf = ({ job, token }: HeldJob): string => {
@@ -55,23 +55,23 @@ export const keysOfRecord = (
 ]
 
 /**
- * Reads without a conflict. A run that has ended never continues, and it is harmless if a record still names a job
- * whose run ends during this transaction.
+ * Reads without a conflict. A job that has stopped running never continues under the same token, and it is harmless if
+ * a record still lists a job that stops during this transaction.
  */
 const readRow = ({ keys, tx }: JobScope, id: Tuple.Element) => JobRows.of(keys).read(tx, [id], "snapshot")
 
 /**
- * Returns the jobs among `jobIds` whose run the record still stands for. A job with a damaged row is included, without
- * a token.
+ * Returns the jobs among `jobIds` that, according to their rows, still run under this record. A job with a damaged row
+ * is included, without a token.
  */
-const findUnended = Effect.fnUntraced(function*(jobScope: JobScope, name: LeaseName, jobIds: Tuple.Tuple) {
-  const unended: Array<{ readonly id: Tuple.Element; readonly token: Uint8Array | undefined }> = []
+const findStillRunning = Effect.fnUntraced(function*(jobScope: JobScope, name: LeaseName, jobIds: Tuple.Tuple) {
+  const stillRunning: Array<{ readonly id: Tuple.Element; readonly token: Uint8Array | undefined }> = []
   for (const id of jobIds) {
     const row = yield* readRow(jobScope, id)
     const token = row?.value?.token
-    if (row?.damage !== undefined || coversRun(name, token)) unended.push({ id, token })
+    if (row?.damage !== undefined || coversRun(name, token)) stillRunning.push({ id, token })
   }
-  return unended
+  return stillRunning
 })
 
 /**
@@ -87,7 +87,7 @@ export const renewRecord = Effect.fnUntraced(
     const leasedIds = jobs.flatMap(({ job }, index) => rows[index] === undefined ? [] : [job.id])
     if (leasedIds.length === 0) return rows
     const leased = new Set(leasedIds.map(elementToMapKey))
-    const others = yield* findUnended(jobScope, name, jobIds.filter((id) => !leased.has(elementToMapKey(id))))
+    const others = yield* findStillRunning(jobScope, name, jobIds.filter((id) => !leased.has(elementToMapKey(id))))
     for (const { id, token } of others) {
       if (token === undefined) leasedIds.push(id)
       else records.renew(keys, abandonedLease(token), [id])
@@ -114,6 +114,6 @@ export const checkLeases = (
 export const closeRecord = Effect.fnUntraced(function*(jobScope: JobScope, name: LeaseName) {
   const records = leaseRecords(jobScope.tx)
   const { jobIds } = yield* records.load(jobScope.keys, name)
-  const unended = yield* findUnended(jobScope, name, jobIds)
-  if (unended.length < jobIds.length) records.keepOnly(jobScope.keys, name, unended.map(({ id }) => id))
+  const stillRunning = yield* findStillRunning(jobScope, name, jobIds)
+  if (stillRunning.length < jobIds.length) records.keepOnly(jobScope.keys, name, stillRunning.map(({ id }) => id))
 })

@@ -16,33 +16,39 @@ import type { LeasedJob } from "./leases.ts"
 
 interface WorkerStatus {
   readonly leased: Iterable<LeasedJob>
-  /** What the worker waits for since it has claimed all that it may, or `undefined` if it has yet to do so. */
+  /**
+   * The end of the worker's latest search for jobs, or `undefined` if it has yet to claim all that it may. It says when
+   * the next job is due, and what the worker has `observed` in the key that changes when a job becomes claimable.
+   */
   readonly lastScan: ScanEnd | undefined
 }
 
 /**
- * A worker is idle if it has no job and nothing would wake it (`claim/claim.ts`). Jobs that a pause or a limit
- * holds back therefore do not count.
+ * Returns a check that describes the worker's unfinished work, in one line each. A worker is idle if it runs no job and
+ * nothing would wake it. Jobs that a pause or a limit holds back therefore do not count.
  */
 export const checkWorker = (
   { keys, tenant, type }: JobTypeRuntime,
   status: () => WorkerStatus
 ): IdleCheck => {
-  const readUnresolved = runTransaction(tenant, (tx) => hasUnresolvedOutcomes({ keys, tx }))
+  const hasDependentsToUpdate = runTransaction(tenant, (tx) => hasUnresolvedOutcomes({ keys, tx }))
   const describe = Effect.gen(function*() {
     const { lastScan, leased } = status()
     const running = Array.from(leased, ({ job }) => `the job ${formatElement(job.id)} is running`)
     if (running.length > 0) return running
-    // Resolving an outcome can make a job claimable, so the watch key is checked afterwards.
-    if (yield* readUnresolved) return ["the dependents of an ended job are being updated"]
-    const isWaiting = lastScan !== undefined && lastScan.nextDueAt > (yield* Clock.currentTimeMillis) &&
+    // Updating the jobs that depend on an ended one can make them claimable, so that is checked first.
+    if (yield* hasDependentsToUpdate) return ["the dependents of an ended job are being updated"]
+    const hasNothingToClaim = lastScan !== undefined && lastScan.nextDueAt > (yield* Clock.currentTimeMillis) &&
       (yield* lastScan.watch.isUnchanged(lastScan.observed))
-    return isWaiting ? [] : ["the worker has not yet claimed the due jobs"]
+    return hasNothingToClaim ? [] : ["the worker has not yet claimed the due jobs"]
   })
   return Effect.map(describe, (lines) => lines.map((line) => `${formatJobs(type)}: ${line}`))
 }
 
-/** The next work of a worker is the job that its latest scan found to be due next, or the expiry of a lease. */
-export const dueOfWorker =
-  (runtime: JobTypeRuntime, check: IdleCheck, nextJobMillis: () => number): DueCheck => (run) =>
-    Effect.zipWith(maintainOnce(runtime, runtime.activeModel), dueUnlessBusy(check, nextJobMillis)(run), Math.min)
+/**
+ * Returns a check of when the worker next has work: at once if it is busy, and otherwise when the next job is due or a
+ * lease expires. The check also does the maintenance that is due, such as rescuing jobs.
+ */
+export const checkWorkerDueTime =
+  (runtime: JobTypeRuntime, check: IdleCheck, nextJobMillis: () => number): DueCheck => (scope) =>
+    Effect.zipWith(maintainOnce(runtime, runtime.activeModel), dueUnlessBusy(check, nextJobMillis)(scope), Math.min)

@@ -1,6 +1,7 @@
 /**
- * The `call` and `priorityCall` of every client and handle. `withCallOptions` (`api/arguments.ts`) has checked the call's
- * options, and the call now takes these steps:
+ * The `call` and `priorityCall` of every client, and of the _handle_ that starting a server returns. All of them pass
+ * the same checks here, so that an invalid message, a pause or an overload stops a call before it is sent.
+ * `withCallOptions` (`api/arguments.ts`) has checked the call's options, and the call now takes these steps:
  *
  * 1. `checkMessage` validates the tag and encodes the payload.
  * 2. If this process may start no work, for example because the tenant is paused, the call waits or fails in `passGate`.
@@ -21,7 +22,10 @@ import { withAdmission } from "../extensions/admission/admission.ts"
 import { isHeldByGate, passGate } from "../extensions/admission/pausedCalls.ts"
 import type { ClientTarget } from "../storage/target.ts"
 
-/** Creates `call` or `priorityCall`. Without a handle, calls use the host and the guests of the tenant layer. */
+/**
+ * Creates `call` or `priorityCall`. A `handle` supplies its own server for inline calls, and ends the calls when it
+ * stops. `terms` are a call's idempotency key and expiry time, and `ticket` is its place under the limit of step 3.
+ */
 export const makeCallMethod =
   (target: ClientTarget, operation: CallOperation, handle?: HandleDispatcher): CallMethod =>
   (tag, payload, timeoutMillis, terms) => {
@@ -41,7 +45,7 @@ export const makeCallMethod =
     return inSendSpan(reply, target, operation, tag)
   }
 
-/** Corrects a deadline that was computed from a wrong clock. */
+/** Corrects an expiry time that was computed from this process's clock, if that clock differs from the store's. */
 const inStoreTime = ({ tenant }: ClientTarget, terms: SendTerms): SendTerms =>
   terms.expiresMillis === undefined || !tenant.gate.isClockWrong
     ? terms

@@ -1,13 +1,14 @@
 /**
- * A slow background scan for work that no notification would reveal. Hosts find a server only by its ready marker, the
- * key that says that it has work now, or by its alarm, which says when it will. The scan repairs servers that have
- * messages but no ready marker, and those that have no alarm for a timer or for the expiry of a waiting marker (the key
- * of a caller that awaits a reply).
+ * A slow background scan that repairs what would otherwise leave a hosted server waiting forever. Hosts never look into
+ * every server. They find one only by its _ready marker_, the key that says that it has work now, or by its _alarm_,
+ * which says when it will. About once a minute, a _pass_ checks a few rows for three faults:
  *
- * It also fires skewed alarms: those of repeating timers that are further ahead than their interval or cron expression
- * allows. If a process whose clock is a year ahead sets an hourly timer, that timer would otherwise be silent for a
- * year. Finally, it deletes abandoned backoff requests, in which a transaction that kept conflicting has asked a
- * server's other writers to wait.
+ * - A server has messages but no ready marker. Or it has no alarm for a timer, or for deleting the expired key of a
+ *   caller that awaited a reply (a _waiting marker_).
+ * - An alarm is _skewed_: further ahead than its repeating timer allows. If a process whose clock is a year ahead sets
+ *   an hourly timer, that timer would be silent for a year. The pass fires the alarm.
+ * - A transaction that kept conflicting has asked a server's other writers to wait, and has ended without deleting that
+ *   _backoff request_.
  *
  * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
  * store failures.
@@ -15,11 +16,11 @@
  * 1. A pass normally costs a fixed number of reads, whatever the number of servers, and need not run on time. It reads more in
  *    two cases. If a page of alarms contains a skewed alarm, the pass also reads the next page. If this process's clock
  *    was set back, the pass reads all alarms.
- * 2. Each pass advances the scan of the servers and the scan of each definition's alarms, and a scan that reaches its
- *    end starts again. A _round_ lasts until each scan has covered everything once, because scans of different lengths
- *    may never end in the same pass. The passes stop after a round without a commit in the tenant.
- * 3. Layers that have written since their last pass share a stored cursor. An idle layer keeps its cursor in memory,
- *    because storing it would be a commit, and would keep the other layers scanning.
+ * 2. Each pass continues the scan of the servers, and the scan of each definition's alarms. A scan that reaches its end
+ *    starts again. The passes stop when the tenant has had no commit for a whole _round_: the time until every scan has
+ *    covered everything once. (Scans of different lengths may never end in the same pass.)
+ * 3. Processes that have written since their last pass share a stored cursor. An idle one keeps its cursor in memory,
+ *    because storing it would be a commit, and would keep the others scanning.
  * 4. The reconciler does no work of a server, but marks it ready or sets its alarm. Marking a server that has no work
  *    costs one empty batch.
  */
@@ -82,7 +83,7 @@ interface AlarmScans {
 }
 
 /** The position of the server scan. */
-interface Scan {
+interface ServerScan {
   readonly cursor: Uint8Array | undefined
   /** Whether the scan has been at the first server in this round. */
   readonly hasSeenFirst: boolean
@@ -96,28 +97,28 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
   const clock = yield* Clock.Clock
   let previousOffset = clockOffset(clock)
   const isClockSetBack = () => previousOffset - clockOffset(clock) > MAX_CLOCK_SKEW_MILLIS
-  let scan: Scan = { cursor: undefined, hasSeenFirst: true, hasSeenAll: true }
-  // The definitions whose alarms this round has yet to cover.
-  let uncovered: ReadonlyArray<string> = []
-  const hasRoundEnded = () => scan.hasSeenAll && uncovered.length === 0
-  let writes = tenant.writes.count
+  let scan: ServerScan = { cursor: undefined, hasSeenFirst: true, hasSeenAll: true }
+  // Their alarms are still to be covered in this round.
+  let uncoveredDefinitions: ReadonlyArray<string> = []
+  const hasRoundEnded = () => scan.hasSeenAll && uncoveredDefinitions.length === 0
+  let writesAtLastPass = tenant.writes.count
   const pass = Effect.gen(function*() {
     const hosted = [...hosts?.keys() ?? []]
     if (hosted.length === 0) return
     if (hasRoundEnded()) {
       scan = { ...scan, hasSeenFirst: false, hasSeenAll: false }
       alarmScans.cursors.clear()
-      uncovered = hosted
+      uncoveredDefinitions = hosted
     }
     const offset = clockOffset(clock)
     const isFullScan = isClockSetBack()
-    const isIdle = writes === tenant.writes.count
-    writes = tenant.writes.count
+    const isIdle = writesAtLastPass === tenant.writes.count
+    writesAtLastPass = tenant.writes.count
     // A pass is idempotent, so it needs no commit marker to tell whether an unanswered commit was applied.
     const target = { ...tenant, commitMarkers: undefined }
     scan = yield* transact(target, reconcileServers(new Set(hosted), scan, { isIdle }), { isPoll: true })
     for (const name of hosted) yield* reconcileAlarms(target, name, alarmScans, { isFullScan })
-    uncovered = uncovered.filter((name) => hosted.includes(name) && alarmScans.cursors.has(name))
+    uncoveredDefinitions = uncoveredDefinitions.filter((name) => hosted.includes(name) && alarmScans.cursors.has(name))
     previousOffset = offset
     yield* clearAbandonedBackoffs(target, hosted)
   })
@@ -163,9 +164,9 @@ export const ReconcilerCursor = Table.make(Table.Library, "reconciler", {
 const reconcileServers = Effect.fnUntraced(
   function*(
     hosted: ReadonlySet<string>,
-    scan: Scan,
+    scan: ServerScan,
     { isIdle }: { readonly isIdle: boolean }
-  ): Effect.fn.Return<Scan, never, Transaction> {
+  ): Effect.fn.Return<ServerScan, never, Transaction> {
     const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
     const stored = ReconcilerCursor.in(tx.prefix, [])
@@ -242,12 +243,16 @@ const reconcileAlarms = Effect.fnUntraced(
 )
 
 /** Checks the latest alarms. That takes a read of each shard, and is left out unless a host has been notified meanwhile. */
-const reconcileLatestAlarms = Effect.fnUntraced(function*(tx: Attempt, indexes: IndexKeys, known: string | undefined) {
-  const counts = yield* readNotificationCounts(tx, indexes)
-  const shards = counts === known ? [] : yield* readEachShard(tx, indexes, { limit: ALARMS_PER_PAGE, reverse: true })
-  const rows = shards.flat().sort((a, b) => dueMillisOf(b) - dueMillisOf(a)).slice(0, ALARMS_PER_PAGE)
-  return { counts, foundSkewed: yield* fireSkewedAlarms(tx, indexes, rows) }
-})
+const reconcileLatestAlarms = Effect.fnUntraced(
+  function*(tx: Attempt, indexes: IndexKeys, previousCounts: string | undefined) {
+    const counts = yield* readNotificationCounts(tx, indexes)
+    const shards = counts === previousCounts
+      ? []
+      : yield* readEachShard(tx, indexes, { limit: ALARMS_PER_PAGE, reverse: true })
+    const rows = shards.flat().sort((a, b) => dueMillisOf(b) - dueMillisOf(a)).slice(0, ALARMS_PER_PAGE)
+    return { counts, foundSkewed: yield* fireSkewedAlarms(tx, indexes, rows) }
+  }
+)
 
 /** Checks one page of alarms, backwards from `end` or from the end of the index. `next` is the end of the next page. */
 const reconcileAlarmPage = Effect.fnUntraced(function*(tx: Attempt, indexes: IndexKeys, end: Uint8Array | undefined) {

@@ -1,7 +1,13 @@
 /**
- * Defines the key layout of a state and parses its rows. Each part of a state is stored as a term (one encoded value),
- * as assigns (field by field) or as components (item by item). Its keys contain the tag 0, 1 or 2 to record which. A
- * state is therefore read as it was written, even if the schema has changed since.
+ * Defines the key layout of a server's state, and parses its rows into a tree. A state is split into many rows, so that
+ * a change of one field or list item does not rewrite all of it. Each part has one of three forms, named as in dgen:
+ *
+ * - a _term_ is one encoded value
+ * - _assigns_ are an object, stored entry by entry
+ * - _components_ are a list, stored item by item. Each item has an id, and an _order key_: a string by which it sorts
+ *
+ * A part's keys contain the tag 0, 1 or 2 for its form. A state is therefore read as it was written, even if the schema
+ * has changed since.
  *
  * ```
  * <prefix> 0 <i> <n>          term: its MessagePack encoding, as a chunked value
@@ -15,9 +21,8 @@
  *
  * A key or an id with a lone surrogate is stored as WTF-8 in a byte string, because a tuple's strings are UTF-8.
  *
- * An order key is a string by which the items of a list sort. A pack is one value that holds many of the other rows. An
- * item's order key and value are adjacent, so one range covers both. Rows that do not follow this layout, or that are
- * inconsistent with each other, are rejected.
+ * A pack is one value that holds many of the other rows. An item's order key and value are adjacent, so one range
+ * covers both. Rows that do not follow this layout, or that are inconsistent with each other, are rejected.
  */
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
@@ -79,9 +84,10 @@ const MIN_DISCOUNTED_ITEM_BYTES = 60
 const MAX_DISCOUNTED_KEY_BYTES = 256
 
 /**
- * Returns what an item adds to the size of a state. The item's id occurs three times: in the store key of its order row
- * (`keyBytes` long), in the store keys of its value, and in the value itself. A pack stores the id once (`packs.ts`),
- * so the order row's store key and the id in the value are discounted.
+ * Returns what a list item counts towards the size of a state, which is limited. Unpacked, the item's id occurs three
+ * times: in the key of the row with its order key (`keyBytes` long), in the keys of its value, and in the value itself.
+ * But a pack stores the id only once (`packs.ts`). So that the id does not count three times, the first and the last
+ * occurrence are subtracted, as a _discount_.
  */
 export const itemSize = (keyBytes: number, id: string, order: string, valueSize: number): number => {
   const full = keyBytes + order.length + valueSize

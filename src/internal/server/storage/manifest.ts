@@ -1,18 +1,21 @@
 /**
- * The manifest is the stored description of a server definition: its messages, and masks that say which fields are
- * secret. It lets tools display stored data and notify a server without the application's code.
+ * The _manifest_ is the stored description of a server definition: its messages, and _masks_ that say which fields are
+ * secret. Tools run without the application's code. Without a manifest, they could neither hide a password in a stored
+ * message, nor know how to notify a server.
  *
- * 1. The first time a tenant layer starts or hosts servers of a definition, it reads the manifest and rewrites it if it
- *    differs.
+ * Several versions of an application can run at once, so each merges its definition into the stored manifest:
+ *
+ * 1. The first time a tenant layer starts servers of a definition (`writeManifest`) or hosts them (`publishManifest`),
+ *    it reads the manifest and rewrites it if it differs.
  * 2. A manifest keeps the redactions of the manifest that it replaces. A value that one application version marks as
  *    secret therefore stays redacted in tools, even if another version does not mark it.
- * 3. A sender can run a newer application version than every host, or start before any host. If its payload schemas
- *    have redacted fields, the sender therefore adds all redactions of its definition to the manifest, and creates the
- *    manifest if none exists. So does a transaction that writes a state with `callTx`, and one that emits an event if
- *    any version of the events has redacted fields. So does a guest: a process that handles its own calls without being
- *    a host (`layerInline`).
- * 4. A guest may create a state only in a schema version that a host has published, that is, listed in the manifest. A
- *    host that starts publishes its own version and removes all higher ones, whose hosts may have been rolled back.
+ * 3. Other writers can be newer than every host, or start before any. They add all redactions of their definition, and
+ *    create the manifest if none exists (`declareSecrets`). These writers are a sender whose payload schemas have
+ *    redacted fields, a `callTx` that writes a state, an emitter of events of which any version has redacted fields,
+ *    and a _guest_: a process that handles its own calls without being a host (`layerInline`).
+ * 4. A guest with newer code could create a state that no host can read. So it may use only a schema version that a
+ *    host has _published_, that is, listed in the manifest. A host that starts publishes its own version and removes
+ *    all higher ones, whose hosts may have been rolled back.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -210,27 +213,27 @@ const writtenManifests = new ManifestCache()
 
 /** Writes a definition's manifest if it has changed. Runs in the transaction that starts a server. */
 export const writeManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  update(tx, definition, writtenManifests, mergeManifests)
+  mergeIntoStored(tx, definition, writtenManifests, mergeManifests)
 
 const publishedManifests = new ManifestCache()
 
 /** Like `writeManifest`, for a host, which also publishes its state version and withdraws the later ones. */
 export const publishManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  update(tx, definition, publishedManifests, mergeManifests, latestStateVersion(definition))
+  mergeIntoStored(tx, definition, publishedManifests, mergeManifests, latestStateVersion(definition))
 
 /**
  * Remembers that version 1 is published. A host removes only versions above its own, so version 1 stays published. For
  * any higher version, the manifest must be read every time.
  */
-const publishedForGood = new ManifestCache()
+const firstVersionPublished = new ManifestCache()
 
 /** Returns whether a host has published the definition's latest state version. */
 export const isPublished = (tx: Attempt, definition: Definition): Effect.Effect<boolean> => {
-  if (publishedForGood.isDone(tx, definition)) return Effect.succeed(true)
+  if (firstVersionPublished.isDone(tx, definition)) return Effect.succeed(true)
   const version = latestStateVersion(definition)
   return Effect.mapEager(tx.get(manifestKey(tx.prefix, definition.name), "snapshot"), (bytes) => {
     const isListed = decode(bytes)?.published.includes(version) === true
-    if (isListed && version === 1) publishedForGood.markDone(tx, definition)
+    if (isListed && version === 1) firstVersionPublished.markDone(tx, definition)
     return isListed
   })
 }
@@ -239,7 +242,7 @@ const declaredSecrets = new ManifestCache()
 
 /** Adds the secrets of a definition to the manifest. Runs in the transaction that stores a value. */
 export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  update(tx, definition, declaredSecrets, (stored, local) => ({
+  mergeIntoStored(tx, definition, declaredSecrets, (stored, local) => ({
     ...mergeManifests(local, stored),
     // The definition may have no host, and a stored retention that is too short would report events as overdue.
     eventRetentionMillis: Math.max(stored.eventRetentionMillis, local.eventRetentionMillis)
@@ -268,7 +271,7 @@ export const declareEventSecrets = (tx: Attempt, definition: Definition): Effect
   hasSecretEvents(definition) ? declareSecrets(tx, definition) : Effect.void
 
 /** Merges this process's manifest with the stored one, unless `cache` shows that this has already been done. */
-const update = (
+const mergeIntoStored = (
   tx: Attempt,
   definition: Definition,
   cache: ManifestCache,

@@ -1,6 +1,10 @@
 /**
- * The state of one `Deployment.check`, which tests whether new code can read the stored data, and the paging that all
- * its scans share. A scan holds one page at a time, so a large store needs neither much memory nor a long transaction.
+ * `Deployment.check` tests whether new code can read the stored data, before that code is deployed. This file has what
+ * its scans of servers, jobs and workflows share: the paging, the counts and the report. A scan holds one page at a
+ * time, so a large store needs neither much memory nor a long transaction.
+ *
+ * A `Problem` concerns one stored object. The report combines equal problems into a `Finding`, and lists the findings
+ * of the `WARNING_KINDS` as mere warnings.
  */
 import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
@@ -50,6 +54,7 @@ export type ReadPage = <A>(body: (tx: Attempt, limit: number) => Effect.Effect<A
 interface Settings {
   /** Whether the layer has all of the tenant's code. Stored data without code is then a finding, and not a warning. */
   readonly complete: boolean
+  /** About how many objects each scan checks before it stops, or `Infinity` to check everything. */
   readonly sample: number
   readonly onProgress: ((checked: Counts, finished: number) => void) | undefined
 }
@@ -69,11 +74,11 @@ export class Check {
   }
 
   /**
-   * Checks page after page, until the end or until `sample` objects of `unit` are checked. Without a unit, it checks
-   * all.
+   * Checks page after page, until the end or until it has checked `sample` objects of `countedKind`, such as `"jobs"`.
+   * Without that kind, it checks all.
    */
   scan<Position>(
-    unit: keyof Counts | undefined,
+    countedKind: keyof Counts | undefined,
     checkPage: (read: ReadPage, position: Position | undefined) => Checking<CheckedPage<Position>>
   ): Checking {
     return Effect.gen({ self: this }, function*() {
@@ -89,7 +94,7 @@ export class Check {
         if (page.problems.length > 0) page = yield* checkPage(read, position)
         this.#record(page)
         yield* Effect.all(page.rest ?? [], { discard: true })
-        const count = unit === undefined ? 0 : page.counts[unit] ?? 0
+        const count = countedKind === undefined ? 0 : page.counts[countedKind] ?? 0
         remaining -= count
         // Small pages would take too long to pass many finished objects.
         limit = count === 0 ? PAGE_SIZE : remaining
@@ -100,10 +105,11 @@ export class Check {
   }
 
   /**
-   * Returns whether to find the unfinished jobs of a type, or executions of a workflow, through the indexes of their
-   * states. That can miss one whose state changes, so only a sample does it, and only if there are many finished ones.
+   * Returns whether to find the unfinished jobs of a type, or executions of a workflow, through the indexes by state,
+   * instead of reading past all finished ones. The indexes can miss a job whose state changes meanwhile. So they are
+   * used only if there are more finished jobs than `sample`, and the report then counts as a sample.
    */
-  avoidsFinished(type: Tuple.Element): Checking<boolean> {
+  usesStateIndexes(type: Tuple.Element): Checking<boolean> {
     return Effect.map(runTransaction(() => countStates(genericModel(type))), ({ finished }) => {
       const hasMany = finished > this.#settings.sample
       this.#isSampled ||= hasMany
@@ -140,7 +146,7 @@ export class Check {
 
   #record({ counts, finished = 0, problems }: CheckedPage<unknown>): void {
     for (const problem of problems) this.#groups.add(problem)
-    for (const [unit, count] of Object.entries(counts)) this.#checked[unit as keyof Counts] += count
+    for (const [countedKind, count] of Object.entries(counts)) this.#checked[countedKind as keyof Counts] += count
     this.#finished += finished
     this.#settings.onProgress?.({ ...this.#checked }, this.#finished)
   }

@@ -173,7 +173,7 @@ const checkType = Effect.fnUntraced(function*(check: Check, type: Tuple.Element)
   // The executions of workflows have their own check.
   if (workflowOf(type) !== undefined) return
   // A check that only samples the jobs uses the indexes if there are many finished ones.
-  const readers = (yield* check.avoidsFinished(type)) ? UNFINISHED_STATES.map(readJobsInState) : [readJobsById]
+  const readers = (yield* check.usesStateIndexes(type)) ? UNFINISHED_STATES.map(readJobsInState) : [readJobsById]
   for (const reader of readers) yield* scanJobs(check, type, reader)
   const schedules = new Set(RegisteredSchedules.get(check.dryRun, type))
   yield* check.scanRows(

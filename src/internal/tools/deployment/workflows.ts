@@ -98,7 +98,7 @@ const checkWorkflow = (check: Check, name: string): Checking => {
       })
     )
   return Effect.flatMap(
-    check.avoidsFinished(jobTypeOf(name)),
+    check.usesStateIndexes(jobTypeOf(name)),
     (isSample) => scan(isSample ? readByStatusIndex : readByScan)
   )
 }

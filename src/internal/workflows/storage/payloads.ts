@@ -1,6 +1,7 @@
 /**
- * The stored payload of an execution. Its _mask_ tells tools which parts are redacted. Its _salt_ tells the execution
- * from others with the same id.
+ * Encodes the payload of a new workflow execution, with what tools need in order to show and find the execution without
+ * the application's code: a `mask` that says which parts are secret, the idempotency `key`, and the server that has
+ * started it.
  */
 import * as Effect from "effect/Effect"
 import type * as Workflow from "effect/workflow/Workflow"
@@ -11,29 +12,31 @@ import { checkStorable, encodeValue, storedMaskOf } from "./values.ts"
 
 export interface StoredPayload extends Masked, Origin {
   readonly value: unknown
+  /**
+   * An id can be used again once its execution is removed. The salt gives each use its own random numbers and its own
+   * idempotency keys for other systems.
+   */
   readonly salt: string
 }
 
-/**
- * Encodes the payload of a start, and adds its idempotency key and the server that starts it, by which tools find the
- * execution. A payload that cannot be stored is a defect.
- */
+/** Returns all of a `StoredPayload` but its salt. A payload that cannot be stored is a defect. */
 export const encodePayload = Effect.fnUntraced(function*(
   tenant: { readonly prefix: Uint8Array },
   workflow: Workflow.Any,
   address: Address,
   payload: unknown,
-  key = keyOf(workflow, payload)
+  idempotencyKey = keyOf(workflow, payload)
 ): Effect.fn.Return<Omit<StoredPayload, "salt">, Error> {
+  // It is `false` if the schema has no secret.
   const mask = storedMaskOf(workflow.payloadSchema)
   const subject = { address, name: "the payload" }
   const value = yield* encodeValue(subject, workflow.payloadSchema, payload)
   const starter = currentStarter(tenant, yield* Effect.context<never>())
   // The key is stored only if it cannot contain a secret, and leads to this id. A random key, for example, does not.
-  const hasKey = mask === false && computeExecutionId(address.workflow, key) === address.id
+  const mayStoreKey = mask === false && computeExecutionId(address.workflow, idempotencyKey) === address.id
   return {
     ...yield* checkStorable(subject, { value, mask }),
-    ...hasKey && { key: toStoredKey(address.workflow, key) },
+    ...mayStoreKey && { key: toStoredKey(address.workflow, idempotencyKey) },
     ...starter && { starter }
   }
 }, Effect.orDie)

@@ -1,11 +1,13 @@
 /**
- * Keeps the runs of suspended workflow executions in memory, so that one which wakes in this process continues without
- * replaying its history. Dropping a run ends its fibers without compensating, and only costs a replay later.
+ * Keeps suspended workflow executions in memory, so that one which wakes in this process continues without replaying
+ * its history. What is kept is its `Run`: the fibers of the workflow's function, stopped where they wait. Dropping a
+ * run ends those fibers without running compensations, and only costs a replay later.
  *
  * Owner: the engine. Each worker drops its runs when its scope closes.
  *
  * 1. A run that leaves the cache is either returned to the caller or dropped. The earliest suspended one leaves first.
- * 2. A run may be outdated. Its `token` is in the state row only until another run begins (`workflows/run/history.ts`).
+ * 2. A cached run is outdated if the execution has run elsewhere meanwhile. Whoever takes it must therefore check its
+ *    `token` and its `epoch` (`worker.ts`).
  * 3. A run counts in the process's budget by the size of its history. What else its function holds cannot be measured, so the
  *    number of runs has a limit too.
  */
@@ -16,8 +18,9 @@ import { type Address, toAddressKey } from "../storage/layout.ts"
 
 interface CachedRun {
   readonly run: Run
+  /** The suspension has also stored this in the execution's state row, and any other run removes it from there. */
   readonly token: string
-  /** The epoch of the store in which the run was suspended. */
+  /** The store's epoch at the suspension. It changes when the store may have lost commits, as in a restore. */
   readonly epoch: number
 }
 

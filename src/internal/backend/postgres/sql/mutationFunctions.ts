@@ -1,13 +1,11 @@
 /**
- * The SQL type `mutation` and its functions. Caller-managed transactions store their writes as arrays of this type
- * (`stagedWrites.ts`, `pendingCommits.ts`).
- *
- * Such a transaction is the application's own, in which it calls `transactWith`. No code of this library runs at its
- * COMMIT, so the writes must be merged and applied in SQL.
+ * Merges and applies writes in SQL. With `transactWith`, the application calls this library inside its own PostgreSQL
+ * transaction, and no code of the library runs at its COMMIT. The writes therefore wait in tables, as arrays of the SQL
+ * type `mutation` (`stagedWrites.ts`, `pendingCommits.ts`). This file defines that type and its functions.
  *
  * `op` is the `op` of a `Mutation` (`Backend.ts`). `value` is the value, the operand of an add or the end of a cleared
  * range. `stamp` is the offset of a _versionstamp_: bytes of the key or value that the commit replaces with its
- * version.
+ * version. In the SQL, `w` is one mutation, `n` its position, and the prefix `a_` marks an argument.
  */
 import { MERGE_SIGNATURE, REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "../commits/commitGroup.ts"
 import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
@@ -17,37 +15,37 @@ import { names } from "./parameters.ts"
 const COARSE_KEY_BYTES = 500
 
 /**
- * Builds a _coarse range_: a key range with truncated bounds. If two key ranges overlap, their coarse ranges overlap
- * too.
+ * Builds a _coarse range_: a key range whose bounds are truncated, because long keys do not fit in an index. If two key
+ * ranges overlap, their coarse ranges overlap too, so a search by coarse ranges misses nothing.
  */
-export const coarseRange = (s: string, begin: string, end: string): string =>
-  `${s}.key_range(substring(${begin} FOR ${COARSE_KEY_BYTES}), substring(${end} FOR ${COARSE_KEY_BYTES}), '[]')`
+export const coarseRange = (schema: string, begin: string, end: string): string =>
+  `${schema}.key_range(substring(${begin} FOR ${COARSE_KEY_BYTES}), substring(${end} FOR ${COARSE_KEY_BYTES}), '[]')`
 
 /**
  * Builds the range of the keys that the mutation `w` can write. The placeholder of a versionstamp is greater than every
  * versionstamp.
  */
-export const writtenRange = (s: string): string =>
-  `CASE w.op WHEN 'clearRange' THEN ${s}.key_range(w.key, w.value)
-    WHEN 'versionstampedKey' THEN ${s}.key_range(substring(w.key FOR w.stamp), w.key, '[]')
-    ELSE ${s}.key_range(w.key, w.key, '[]') END`
+export const writtenRange = (schema: string): string =>
+  `CASE w.op WHEN 'clearRange' THEN ${schema}.key_range(w.key, w.value)
+    WHEN 'versionstampedKey' THEN ${schema}.key_range(substring(w.key FOR w.stamp), w.key, '[]')
+    ELSE ${schema}.key_range(w.key, w.key, '[]') END`
 
 /** Builds the coarse ranges of the keys that an array of mutations can write. */
-export const writtenKeys = (s: string, writes: string): string =>
-  `(SELECT COALESCE(range_agg(${coarseRange(s, "lower(r.keys)", "upper(r.keys)")}), '{}')
-    FROM (SELECT ${writtenRange(s)} keys FROM unnest(${writes}) w) r)`
+export const writtenKeys = (schema: string, writes: string): string =>
+  `(SELECT COALESCE(range_agg(${coarseRange(schema, "lower(r.keys)", "upper(r.keys)")}), '{}')
+    FROM (SELECT ${writtenRange(schema)} keys FROM unnest(${writes}) w) r)`
 
 /** Builds an array of the mutations in the column `writes` of the rows `r` that satisfy `condition`, in order. */
-export const collectWrites = (s: string, table: string, condition: string, order: string): string =>
-  `ARRAY(SELECT (w.op, w.key, w.value, w.stamp)::${s}.mutation FROM ${table} r, unnest(r.writes) WITH ORDINALITY w
+export const collectWrites = (schema: string, table: string, condition: string, order: string): string =>
+  `ARRAY(SELECT (w.op, w.key, w.value, w.stamp)::${schema}.mutation FROM ${table} r, unnest(r.writes) WITH ORDINALITY w
     WHERE ${condition} ORDER BY ${order}, w.ordinality)`
 
 /**
  * Defines `merge_writes`, which reduces a sequence of mutations to an equivalent one: the range clears, then the last
  * set or clear of each key, then the sum of each key's later adds. `apply_commit` applies writes in this order.
  */
-const mergeWritesFunction = (s: string): string => `
-CREATE FUNCTION ${s}.merge_writes(a_writes ${s}.mutation[]) RETURNS ${s}.mutation[] LANGUAGE plpgsql IMMUTABLE AS $$
+const mergeWritesFunction = (schema: string): string => `
+CREATE FUNCTION ${schema}.merge_writes(a_writes ${schema}.mutation[]) RETURNS ${schema}.mutation[] LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
   IF cardinality(a_writes) < 2 THEN RETURN a_writes; END IF;
   RETURN (WITH w AS MATERIALIZED (SELECT * FROM unnest(a_writes) WITH ORDINALITY w (op, key, value, stamp, n)),
@@ -55,9 +53,9 @@ BEGIN
     points AS (SELECT w.*, COALESCE(max(w.n) FILTER (WHERE w.op <> 'add') OVER (PARTITION BY w.key), 0) last_set FROM w
       WHERE w.op <> 'clearRange'
         AND NOT EXISTS (SELECT FROM clears c WHERE c.n > w.n AND c.key <= w.key AND w.key < c.value))
-    SELECT ARRAY(SELECT (c.op, c.key, c.value, c.stamp)::${s}.mutation FROM clears c)
-      || ARRAY(SELECT (p.op, p.key, p.value, p.stamp)::${s}.mutation FROM points p WHERE p.n = p.last_set)
-      || ARRAY(SELECT ('add', p.key, ${s}.sum_bytes(p.value ORDER BY p.n), 0)::${s}.mutation FROM points p
+    SELECT ARRAY(SELECT (c.op, c.key, c.value, c.stamp)::${schema}.mutation FROM clears c)
+      || ARRAY(SELECT (p.op, p.key, p.value, p.stamp)::${schema}.mutation FROM points p WHERE p.n = p.last_set)
+      || ARRAY(SELECT ('add', p.key, ${schema}.sum_bytes(p.value ORDER BY p.n), 0)::${schema}.mutation FROM points p
         WHERE p.n > p.last_set GROUP BY p.key));
 END $$`
 
@@ -80,6 +78,7 @@ const requestColumns = (): Record<keyof typeof REQUEST_SIGNATURE, string> => {
     write_requests: write("1"),
     write_keys: write("w.key"),
     write_values: write("w.value"),
+    // The versionstamp's position, counted from 1: positive in a key, negative in a value, and 0 without one.
     write_stamps: write(
       "CASE w.op WHEN 'versionstampedKey' THEN w.stamp + 1 WHEN 'versionstampedValue' THEN -w.stamp - 1 ELSE 0 END"
     ),
@@ -97,22 +96,22 @@ const UNUSED_ARGUMENTS = Object.values({ ...SPECULATION_SIGNATURE, ...MERGE_SIGN
  * Defines `apply_writes`, which passes merged mutations to `apply_commit` and returns its result. The request has no
  * read conflicts, so it is always applied.
  */
-const applyWritesFunction = (s: string): string => `
-CREATE FUNCTION ${s}.apply_writes(a_incarnation uuid, a_lock bigint, a_partition bytea, a_summary text,
-  a_writes ${s}.mutation[]) RETURNS bigint[] LANGUAGE plpgsql VOLATILE AS $$
+const applyWritesFunction = (schema: string): string => `
+CREATE FUNCTION ${schema}.apply_writes(a_incarnation uuid, a_lock bigint, a_partition bytea, a_summary text,
+  a_writes ${schema}.mutation[]) RETURNS bigint[] LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   r record;
 BEGIN
   SELECT ${Object.entries(requestColumns()).map(([name, value]) => `${value} ${name}`).join(",\n    ")},
     count(*) FILTER (WHERE length(w.key) > ${MAX_INDEXED_KEY_BYTES}) > 0 has_long_keys
     INTO r FROM unnest(a_writes) w;
-  RETURN ${s}.apply_commit(false, a_incarnation, ARRAY[a_lock], ARRAY[a_partition], a_partition, 0::bigint, a_summary,
+  RETURN ${schema}.apply_commit(false, a_incarnation, ARRAY[a_lock], ARRAY[a_partition], a_partition, 0::bigint, a_summary,
     ${names(REQUEST_SIGNATURE, "r.")}, ${UNUSED_ARGUMENTS}, r.has_long_keys);
 END $$`
 
 /** Returns the statements that create the type and its functions. */
-export const mutationStatements = (s: string): ReadonlyArray<string> => [
-  `CREATE TYPE ${s}.mutation AS (op text, key bytea, value bytea, stamp int)`,
-  mergeWritesFunction(s),
-  applyWritesFunction(s)
+export const mutationStatements = (schema: string): ReadonlyArray<string> => [
+  `CREATE TYPE ${schema}.mutation AS (op text, key bytea, value bytea, stamp int)`,
+  mergeWritesFunction(schema),
+  applyWritesFunction(schema)
 ]

@@ -1,15 +1,18 @@
 /**
- * The lifetime of a call, whether it is queued or handled inline by the caller's process (its route): registering it
- * for its reply, timing it out, and cleaning up. The cleanup deletes its waiting marker, the stored key that tells the
- * server that the caller still waits.
+ * The caller's side of a call while it waits: receiving the reply, timing out and cleaning up. That is the same whether
+ * the call goes through the server's queue or is handled in this process, so `runCall` takes the delivery as an
+ * argument.
+ *
+ * A queued call has a _waiting marker_, a stored key that tells the server that the caller still wants the reply.
  *
  * Owner: the caller's fiber.
  *
  * 1. A call is registered with the tenant layer before anything is written, so that it misses no reply.
  * 2. A call ends when it gets its reply, when it times out, when the tenant layer's scope closes, or when its handle
  *    stops. If it ends without a reply, its waiting marker is cleared.
- * 3. While the work gate is closed, as in a paused tenant, a call from running work such as a job does not time out,
- *    because that would use up the job's attempt. Its timeout begins again when the gate opens.
+ * 3. A call from a job or other work that the library runs does not time out while no work may start, as in a paused
+ *    tenant (the tenant's `gate` is then closed). A timeout would use up the job's attempt. It begins again when the
+ *    gate opens.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -70,13 +73,13 @@ export interface OutgoingCall {
 
 /** A call that is registered with its tenant layer. */
 export interface PendingCall extends Omit<OutgoingCall, "timeoutMillis"> {
-  /** The identity of the message, on whichever routes it travels. */
+  /** The identity of the message, which stays the same if an inline call falls back to the queue. */
   readonly id: string
   readonly caller: Caller
   readonly reply: Effect.Effect<Uint8Array, "stopped">
 }
 
-/** Delivers a call on one route, and returns its encoded reply. */
+/** Has a call handled, inline or through the queue, and returns its encoded reply. */
 type Deliver = (call: PendingCall) => Effect.Effect<Uint8Array, unknown>
 
 /** Registers a call, delivers it and decodes its reply, unless it times out or `onStop` fires first. */
@@ -101,29 +104,31 @@ const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<u
   // A timer can fire late, so the start cannot be computed from the timeout.
   const startMillis = monotonicMillis(clock)
   let stopTimer: () => void
-  let reopening: Fiber.Fiber<void> | undefined
+  let waitForOpenGate: Fiber.Fiber<void> | undefined
   const startTimer = (millis: number): void => {
     stopTimer = setSharedTimeout(clock, context, millis, EXACT_RESOLUTION, onTimeout)
   }
   const onTimeout = () => {
+    // Invariant 3.
     if (gate.hasClosedBehind(context)) {
-      reopening = Effect.runForkWith(context)(gate.whenOpen(Effect.sync(() => startTimer(timeoutMillis))))
+      waitForOpenGate = Effect.runForkWith(context)(gate.whenOpen(Effect.sync(() => startTimer(timeoutMillis))))
       return
     }
     const fields = { ...serverIdentity(target), tag: checked.message.tag, timeoutMillis }
     const storeError = lastStoreError(target.tenant.backend, clock, timeoutMillis)
     const error = new CallTimeout(storeError === undefined ? fields : { ...fields, storeError })
-    // The crash is not a field of the error's schema.
+    // A crash that the server has had during the call may explain the timeout. It is not a field of the error's schema.
     Object.defineProperty(error, "crash", { value: findCrash(target, startMillis), enumerable: false })
     cancel(Effect.succeed(error))
   }
   startTimer(remainingMillis)
   return () => {
-    reopening?.interruptUnsafe()
+    waitForOpenGate?.interruptUnsafe()
     stopTimer()
   }
 }
 
+/** Runs `deliver` while the call is registered for its reply, and cleans up however it ends. */
 const whileRegistered = (target: ClientTarget, { checked, remainingMillis, ticket }: OutgoingCall, deliver: Deliver) =>
   withFinalizer((setFinalizer, fiber) => {
     const { keys, tenant } = target

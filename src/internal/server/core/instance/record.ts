@@ -1,10 +1,10 @@
 /**
- * Loads and saves the record of a server: its state, and its header, the small row with the state's version and the
- * lock. A batch loads the record once and saves it once, and reads the state only if the cached one is out of date. A
- * small state can be packed into the header. Any other is split into rows of its own.
+ * Loads and saves the _record_ of a server: its state, and its header, the small row with the state's version and the
+ * lock. Reading and decoding a large state for every message would be slow. So a batch of messages loads the record
+ * once and saves it once, and reads the state only if the header shows that the cached one is out of date.
  *
- * A record's `state` is the decoded value. `stored` describes its form in the store, and is `undefined` for a new
- * server. A load failure is a row that tells the tools that the state could not be read. A successful load deletes it.
+ * A small state can be _packed_ into the header. Any other is _split_ into rows of its own. A record's `state` is the
+ * decoded value, and `stored` describes its form in the store, or is `undefined` for a new server.
  *
  * Owner: the batch, which holds the server's mutex. Between batches, the record is in the state cache
  * (`stateCache.ts`).
@@ -53,6 +53,10 @@ export interface LoadedRecord extends ServerRecord {
 export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, UnreadableState> =>
   Effect.mapErrorEager(decodeHeader(bytes), (error) => new UnreadableState(error))
 
+/**
+ * Whether the store may have a _load failure_ for the server: a row that tells an operator that its state could not be
+ * read. A successful load must delete that row, or the tools would go on reporting it.
+ */
 const mustCheckLoadFailure = ({ hostServices, mayHaveLoadFailure }: ServerInstance): boolean =>
   mayHaveLoadFailure && hostServices?.loadFailures.mayExist === true
 
@@ -63,9 +67,13 @@ export const likelyStateReads = (server: ServerInstance, tx: Attempt): ReadonlyA
     : storedStateReads(server, tx)
 
 /**
- * Returns the reads of a split state's first rows, and of a load failure that may be recorded. A server that is not cached
- * may be new, and then needs the catalog of indexes. On a sharded store, that key is read only once the server has proved new.
- * A cached server was used recently, so the store probably still has its event log in memory.
+ * Returns the keys to fetch in one round trip with a state that must be read:
+ *
+ * - the first rows of the state, if it is probably split
+ * - the catalog, which lists the definition's indexes, if the server is not cached and so may be new. A sharded store
+ *   would serve all those reads from one machine, so there `loadOrInit` reads it once the server has proved new.
+ * - the event log, unless the server is cached. It was then used recently, so the store probably has the log in memory.
+ * - a load failure, if there may be one
  */
 export const storedStateReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> => {
   const { cache: { record: cached }, definition, keys } = server
@@ -86,6 +94,7 @@ export const loadRecord = (
 ): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
   const { cache: { record: cached }, options } = server
   const isCached = options.cache && cached?.header.version === header.version
+  // If another writer has outdated the cache, it may do so again, so the next load prefetches the state.
   server.cache.isContended = !isCached && cached !== undefined
   const isLarge = (header.stateSize ?? 0) >= LARGE_STATE_BYTES
   const load = isCached
@@ -113,6 +122,7 @@ const readAndCache = (
     Effect.mapBoth(readState(server.definition, server.keys, header, "write"), {
       onSuccess: ({ state, stored }) => {
         const record = { header, state, stored }
+        // An attempt that has speculated has assumed some values without reading them, so its state may be wrong.
         if (isLarge && server.options.cache && !tx.hasSpeculated) server.cache.set(record)
         return record
       },

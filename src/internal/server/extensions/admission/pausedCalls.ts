@@ -1,11 +1,15 @@
 /**
- * Keeps calls out of the queues of a paused tenant, where they would run at the resume although their callers have
- * gone. The tenant layer learns of a pause from its work gate, which is closed while no work may start.
+ * Keeps calls out of the queues while an operator has paused the tenant. They would otherwise run at the resume,
+ * although their callers have gone. A process learns of the pause from its _work gate_, which is closed while no work
+ * may start. What a call does at a closed gate depends on who makes it:
  *
- * 1. Running work, such as a job, waits for the gate to open before it sends. Otherwise a job would enqueue a call, a
- *    deployment would interrupt the job, and both that call and the one of its next run would be handled.
- * 2. Work that runs at most once sends at once, because an interruption during the wait would lose its call.
- * 3. Any other call fails if the tenant layer knows of the pause. It would time out, and each retry would enqueue it again.
+ * 1. Work that the library runs in this tenant (`CurrentWork`), such as a job, waits for the gate to open before it
+ *    sends. Otherwise a job would enqueue a call, a deployment would interrupt the job, and both that call and the one
+ *    of its next run would be handled.
+ * 2. Work that runs at most once, such as an action, sends at once. An interruption during the wait would lose its
+ *    call.
+ * 3. Any other caller, such as an HTTP handler, fails if the process knows of the pause. Its call would time out, and
+ *    each retry would enqueue it again.
  */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -24,7 +28,9 @@ import type { ClientTarget } from "../../storage/target.ts"
 export const isHeldByGate = ({ tenant: { gate } }: ClientTarget, fiber: Fiber.Fiber<unknown, unknown>): boolean => {
   if (gate.isOpen) return false
   const work = fiber.getRef(CurrentWork)
-  return work?.gate === gate ? work.isAtMostOnce !== true : gate.isPaused || gate.pendingRead !== undefined
+  if (work?.gate === gate) return work.isAtMostOnce !== true
+  // There is a `pendingRead` if a pause has just begun or ended, and the gate has yet to read which.
+  return gate.isPaused || gate.pendingRead !== undefined
 }
 
 /** Waits until a held call may be sent, and returns the rest of its timeout. `onStop` ends the wait for the resume. */

@@ -1,12 +1,13 @@
 /**
- * Reads the states of servers in the caller's transaction, without sending them a message. The states are consistent
- * with each other, and include the changes of that transaction's earlier `callTx` calls.
+ * Reads the states of servers in the caller's transaction, without sending them a message. Separate reads of two
+ * accounts could miss money that is being transferred between them. Here the states are consistent with each other, and
+ * include the changes of that transaction's earlier `callTx` calls.
  *
  * Owner: the caller's transaction attempt.
  *
- * 1. The headers and the states are read in one exclusive section, which parks the transaction's other fibers, so a
- *    concurrent `callTx` of the same transaction cannot change a state after its header was read. The prefetch precedes
- *    the section, so that concurrent readers share it.
+ * 1. A state is read after its _header_, the row that describes it, and a concurrent `callTx` of the same transaction
+ *    must not change the state in between. So the transaction's other fibers wait meanwhile (`exclusiveSection`). The
+ *    rows are prefetched before that, so that concurrent readers share the round trip.
  * 2. The states are decoded for this reader and enter no cache, because application code may modify them.
  */
 import * as Context from "effect/Context"
@@ -32,16 +33,19 @@ export const readStates = (
 ): Effect.Effect<Array<Result.Result<unknown, StateError>>, never, Transaction> =>
   withAttempt((tx, context) => {
     const servers = tuids.map((tuid) => ({ definition, keys: new ServerKeys(tx.prefix, tuid, definition) }))
-    const caller = Context.get(context, CurrentInvoker)
+    const callingHandler = Context.get(context, CurrentInvoker)
     for (const server of servers) {
-      const cycle = caller && findCycle(caller, server, operation)
+      // It is a defect to read the state of a server whose handler is still running, such as the caller's own.
+      const cycle = callingHandler && findCycle(callingHandler, server, operation)
       if (cycle !== undefined) return Effect.die(cycle)
+      // Lets this transaction queue with the server's other users, instead of conflicting with them.
       tx.contendFor(server.keys, "read")
     }
-    const section = Effect.forEach(
+    const readAll = Effect.forEach(
       servers,
       (server) =>
         withServerIdentity(server, readCurrentState(definition, server.keys)).pipe(
+          // If a handler fails with this error, its message then counts as blocked by another server.
           Effect.tapError((error) => Effect.sync(() => calleeStateErrors.add(error))),
           Effect.result
         ),
@@ -51,7 +55,12 @@ export const readStates = (
     const reads = () => servers.flatMap(({ keys }) => isSplit ? [keys.header, firstStateRows(keys)] : [keys.header])
     return tx.prefetch(reads).pipe(
       Effect.andThen(
-        exclusiveSection(tx, caller?.scheduler ?? tx.scheduler!, context as Context.Context<Transaction>, section)
+        exclusiveSection(
+          tx,
+          callingHandler?.scheduler ?? tx.scheduler!,
+          context as Context.Context<Transaction>,
+          readAll
+        )
       )
     )
   })

@@ -2,9 +2,9 @@
  * Implements `find`: validates a query of a secondary index, and reads one page of its entries. If the index covers
  * every server, that takes one round trip, whatever their number.
  *
- * During a backfill or a rolling deployment, the entries of some servers are missing or out of date. `reader.ts`
- * computes the keys of those servers from their states, and they replace the stored entries in the page. If there are
- * too many, the query fails with `IndexNotReady` instead of omitting them.
+ * While a new index is being filled, or during a rolling deployment, some servers are _unindexed_: their entries are
+ * missing or out of date. `reader.ts` computes the keys of those servers from their states, and they replace the stored
+ * entries in the page. If there are too many, the query fails with `IndexNotReady` instead of omitting them.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -40,8 +40,8 @@ const FIND_OPTIONS = ["prefix", "from", "to", "cursor", ...Rules.namesOf(FIND_RU
 interface Query extends Tuple.KeyRange {
   readonly definition: Definition
   readonly index: CompiledIndex
-  /** The key that equals the `prefix`, if there is one. */
-  readonly key: PackedKey | undefined
+  /** The index key that equals the `prefix`, if there is one. */
+  readonly exactKey: PackedKey | undefined
   readonly limit: number
   readonly reverse: boolean
   readonly states: boolean
@@ -82,8 +82,8 @@ export const parseQuery = Effect.fnUntracedEager(function*(
     if (option !== "to" && Tuple.compareBytes(range.begin, begin) > 0) begin = range.begin
     if (option !== "from" && Tuple.compareBytes(upper, end) < 0) end = upper
   }
-  const key = options.prefix?.length ? Bytes.toLatin1(Tuple.pack([options.prefix])) : undefined
-  return { ...parsed, definition, index, key, begin, end }
+  const exactKey = options.prefix?.length ? Bytes.toLatin1(Tuple.pack([options.prefix])) : undefined
+  return { ...parsed, definition, index, exactKey, begin, end }
 })
 
 /** A cursor is the position of an entry, and a checksum that binds it to the definition and the index version. */
@@ -93,7 +93,7 @@ const encodeCursor = ({ definition, index }: Query, position: Uint8Array): strin
 }
 
 /** Narrows a query to the entries after a cursor. */
-const resume = (query: Query, cursor: unknown): Effect.Effect<Query, InvalidOption> => {
+const afterCursor = (query: Query, cursor: unknown): Effect.Effect<Query, InvalidOption> => {
   if (cursor === undefined) return Effect.succeed(query)
   const position = new Uint8Array(Buffer.from(typeof cursor === "string" ? cursor.split(".")[0]! : "", "base64url"))
   const isInRange = Tuple.compareBytes(query.begin, position) <= 0 && Tuple.compareBytes(position, query.end) < 0
@@ -105,8 +105,9 @@ const resume = (query: Query, cursor: unknown): Effect.Effect<Query, InvalidOpti
   return invalidOption(query.definition.name, "cursor", problem)
 }
 
+/** Reads one page. The `key` of a stored entry is `[index key, tuid]`, or `undefined` if the row is damaged. */
 const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
-  const { definition, index, key, limit, reverse } = query
+  const { definition, exactKey, index, limit, reverse } = query
   const entries = IndexEntries.in(tx.prefix, [definition.name, index.id])
   const begin = Bytes.concat(entries.prefix, query.begin)
   const end = Bytes.concat(entries.prefix, query.end)
@@ -119,34 +120,36 @@ const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
   const read = Effect.suspend(() => entries.range(tx, { begin, end, limit: count, reverse }))
   // A lookup in a unique index can succeed even if there are too many unindexed servers to read, once the server with
   // that exact key is found (`isComplete` is then false). The key's entries sort first, so the page ends after them.
-  const isUniqueLookup = index.unique && key !== undefined && !reverse
-  const uniqueKeys = isUniqueLookup && isInRange(prefixOf(key)) ? [key] : []
+  const isUniqueLookup = index.unique && exactKey !== undefined && !reverse
+  const uniqueKeys = isUniqueLookup && isInRange(prefixOf(exactKey)) ? [exactKey] : []
   let [unindexed, stored] = yield* allReads([Effect.result(reader.readUnindexed(uniqueKeys)), read])
   const { isComplete, servers } = yield* Effect.fromResult(unindexed)
-  const replaced = new Set(servers.map(({ tuid }) => Bytes.toLatin1(Tuple.pack(tuid))))
+  const unindexedTuids = new Set(servers.map(({ tuid }) => Bytes.toLatin1(Tuple.pack(tuid))))
   const currentRows = () =>
-    stored.filter(({ key }) => replaced.size === 0 || !key || !replaced.has(Bytes.toLatin1(Tuple.pack(key[1]))))
+    stored.filter(({ key }) =>
+      unindexedTuids.size === 0 || !key || !unindexedTuids.has(Bytes.toLatin1(Tuple.pack(key[1])))
+    )
   // The stored entries of unindexed servers are dropped, so more rows may be needed to fill the page.
   while (stored.length === count && currentRows().length <= limit) {
     count *= 2
     stored = yield* read
   }
   let rows: Array<Pick<typeof stored[number], "key" | "rawKey">> = currentRows()
-  for (const { keys, tuid, unknown } of servers) {
+  for (const { keys, tuid, unknown: whyKeysAreUnknown } of servers) {
     const rawKeys = [...keys].map((packed) => Tuple.pack([tuid], prefixOf(packed))).filter(isInRange)
-    if (unknown === undefined) {
+    if (whyKeysAreUnknown === undefined) {
       rows.push(...rawKeys.map((rawKey) => ({ key: entries.unpack(rawKey), rawKey })))
-    } else if (unknown === "newer") {
+    } else if (whyKeysAreUnknown === "newer") {
       // The state has a newer schema version, so `keys` are only its last known keys. A query without a prefix fails,
       // and so does one that selects a last known key.
-      if (key === undefined || rawKeys.length > 0) return yield* reader.notReady("problems")
-    } else if (key !== undefined && keys.has(key)) {
+      if (exactKey === undefined || rawKeys.length > 0) return yield* reader.notReady("problems")
+    } else if (exactKey !== undefined && keys.has(exactKey)) {
       // The state is unreadable, or the index function fails on it. Only a lookup of one of its last known keys fails.
       return yield* reader.notReady("problems")
     }
   }
   if (servers.length > 0) rows.sort((a, b) => Tuple.compareBytes(a.rawKey, b.rawKey) * (reverse ? -1 : 1))
-  if (!isComplete) rows = rows.filter(({ rawKey }) => Ranges.inSubtree(rawKey, prefixOf(key!)))
+  if (!isComplete) rows = rows.filter(({ rawKey }) => Ranges.inSubtree(rawKey, prefixOf(exactKey!)))
   const page = rows.slice(0, limit)
   const last = rows.length > limit || !isComplete ? page.at(-1)?.rawKey.subarray(entries.prefix.length) : undefined
   const items = page.flatMap(({ key }) => key ? [{ tuid: key[1], key: key[0] }] : [])
@@ -155,7 +158,7 @@ const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
 
 /** Reads the page after a cursor. A cursor can come from outside the application, so an invalid one is not a defect. */
 export const readIndexPage = Effect.fnUntraced(function*(query: Query, cursor: unknown) {
-  const read = readEntries(yield* CurrentAttempt, yield* resume(query, cursor))
+  const read = readEntries(yield* CurrentAttempt, yield* afterCursor(query, cursor))
   const attributes = { server: query.definition.name, index: query.index.name }
   return yield* traced(read, "DgenServer.find", () => ({ attributes }))
 })

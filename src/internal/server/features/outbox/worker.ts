@@ -1,6 +1,8 @@
 /**
- * Runs a definition's durable actions in this process: one job worker per tag, plus the janitor, which unblocks an
- * outbox whose first action no worker can run.
+ * Runs a definition's durable actions in this process. A handler only stores a durable action in its server's _outbox_,
+ * a list whose first action is a job. This file starts a job worker for each kind of action (its tag), which calls the
+ * application's handler. It also starts the _janitor_, a loop that unblocks an outbox whose first action no worker can
+ * run, for example after a rollback (`janitor.ts`).
  *
  * Owner: the started server, host or `layerDurable` layer that starts the worker. Servers and hosts with the same
  * handlers share one worker.
@@ -42,7 +44,7 @@ export const CurrentRequester = optionalReference<AddressedServer & { readonly t
 
 const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
-  const { success } = definition.actions.get(tag)!.durable!
+  const { success: resultSchema } = definition.actions.get(tag)!.durable!
   return Effect.fnUntraced(function*(job: Job<DurableActionData>, context: HandlerContext<DurableActionData>) {
     const { attempt, data: { decodedTuid, payload, tuid }, id } = job
     const effect = handler(payload, { id: String(id), tuid: decodedTuid, attempt, stopSignal: context.stopSignal })
@@ -53,9 +55,11 @@ const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: stri
       return yield* new PermanentFailure({ cause })
     }
     const value = yield* Effect.provideService(effect, CurrentRequester, { tenant, definition, keys: { tuid } })
-    // An action without a result may end with `Effect.exit`. The job worker reports any other unresolved value.
-    if (success === undefined && Exit.isExit(value)) return undefined
-    return describeUnresolved(value, success) === undefined ? success && [value] : value
+    // An action without a result may end with `Effect.exit`.
+    if (resultSchema === undefined && Exit.isExit(value)) return undefined
+    // A declared result is passed on as `[value]`. A promise or another value that should have been run or awaited is
+    // returned as it is, so that the job worker reports the mistake.
+    return describeUnresolved(value, resultSchema) === undefined ? resultSchema && [value] : value
   })
 }
 

@@ -1,8 +1,11 @@
 /**
- * Runs the attempts of several transactions one after the other on one snapshot, and commits them together (decision
- * 49). They change the same servers, so they would otherwise need one commit after the other. Each of these _members_
- * keeps its own attempt and retry loop. Only its _driver_, the interface to the store, differs: it reads the writes of
- * the earlier members, and its commit adds its request to the shared one.
+ * Lets transactions that change the same servers share one commit (decision 49). A hundred transfers from one account
+ * would otherwise need a hundred commits, one after the other. Here their bodies run one after the other on one
+ * snapshot, and their writes commit together.
+ *
+ * A transaction that waits for its turn is a `Candidate`. When the turn comes, its ordinary retry loop runs an attempt
+ * against a `Member` instead of the store. The member shows it the writes of the earlier members, and its `commit` only
+ * adds the attempt's reads and writes to the `SharedCommit`.
  *
  * Invariant 2 prevents this sequence: one member empties an account, the next fails because the account is empty and
  * tells its caller, and the shared commit then conflicts, so the account was never empty.
@@ -12,11 +15,11 @@
  * 1. One member runs at a time, and its writes are added completely or not at all.
  * 2. The shared commit has the read conflicts of all accepted members, also of those that failed or wrote nothing. No
  *    member gets a result before that commit has one.
- * 3. The members share a _versionstamp_, the commit's number, which the store fills into keys and values. Each
- *    continues the user versions (the counter that follows a versionstamp) of the previous one, which keeps the
- *    library's keys distinct and in order. Nothing does that for a versionstamped value or for a key of the
- *    application, so such a write is refused. So is a read or a clear of a range in which an earlier member's
- *    versionstamped key can lie.
+ * 3. Two members must not write the same key through their shared _versionstamp_, the commit's number, which the store
+ *    fills into keys and values. The library's keys stay distinct and in order, because a counter follows the
+ *    versionstamp, and each member continues the previous one's count. Nothing does that for a versionstamped value or
+ *    for a key of the application, so such a write is refused. A read or a clear is refused too if an earlier member's
+ *    versionstamped key, which is not yet known, can lie in its range.
  * 4. A watch is refused, because it would miss the writes of the later members.
  * 5. A member that is refused, is slow or fails its attempt adds nothing, and must run alone. So must all members after
  *    an error that one of them may have caused.
@@ -76,20 +79,21 @@ export interface Candidate {
   release(): void
 }
 
-/** The driver of one member's attempt. */
+/** Stands in for the store's transaction during one attempt of a candidate. */
 export class Member implements DriverTransaction {
   /** The retry loop sets it before the body runs. */
   tx: Attempt | undefined
   /** Whether the member's reads and writes have been added to the shared commit. */
   isAccepted = false
-  /** The latest accepted attempt that succeeded. */
+  /** The attempt of the latest earlier member whose body succeeded. This one continues its counter (invariant 3). */
   readonly earlier: Attempt | undefined
   readonly #commit: SharedCommit
+  /** Lets the next member start. It is `undefined` once this one has ended. */
   #onEnd: (() => void) | undefined
 
   constructor(commit: SharedCommit, onEnd: () => void) {
     this.#commit = commit
-    this.earlier = commit.latest
+    this.earlier = commit.lastSucceeded
     this.#onEnd = onEnd
   }
 
@@ -102,7 +106,7 @@ export class Member implements DriverTransaction {
   }
 
   getRange(...[begin, end, options]: Parameters<DriverTransaction["getRange"]>) {
-    if (this.#commit.hasStampIn(begin, end)) return REFUSED
+    if (this.#commit.mayHaveVersionstampedKeyIn(begin, end)) return REFUSED
     return this.#read((shared) => shared.getRange(begin, end, { ...options, snapshot: true }))
   }
 
@@ -138,10 +142,10 @@ class SharedCommit {
   /** Holds the snapshot and the requests of the accepted members, without their versionstamped keys. */
   readonly shared: Attempt
   readonly result = Deferred.makeUnsafe<Uint8Array, BackendError>()
-  latest: Attempt | undefined
-  readonly #stamped: Array<Extract<Mutation, { readonly op: "versionstampedKey" }>> = []
+  lastSucceeded: Attempt | undefined
+  readonly #versionstampedKeys: Array<Extract<Mutation, { readonly op: "versionstampedKey" }>> = []
   /** The bytes before the versionstamps. */
-  readonly #stampedPrefixes = new Set<string>()
+  readonly #versionstampPrefixes = new Set<string>()
   #size = 0
 
   constructor(shared: Attempt) {
@@ -149,10 +153,10 @@ class SharedCommit {
   }
 
   /** Returns whether a versionstamped key of an accepted member can lie in a range. */
-  hasStampIn(begin: Uint8Array, end: Uint8Array): boolean {
+  mayHaveVersionstampedKeyIn(begin: Uint8Array, end: Uint8Array): boolean {
     const low = Bytes.toLatin1(begin)
     const high = Bytes.toLatin1(end)
-    return [...this.#stampedPrefixes].some((prefix) => low <= prefix ? prefix < high : low.startsWith(prefix))
+    return [...this.#versionstampPrefixes].some((prefix) => low <= prefix ? prefix < high : low.startsWith(prefix))
   }
 
   /** Adds the whole request of a member. If it cannot share a commit, adds nothing and returns `false`. */
@@ -161,14 +165,14 @@ class SharedCommit {
     const userPrefix = Bytes.toLatin1(tx.keyspace.userPrefix)
     const isRefused = (mutation: Mutation) => {
       if (mutation.op === "versionstampedKey") return Bytes.toLatin1(mutation.key).startsWith(userPrefix)
-      if (mutation.op === "clearRange") return this.hasStampIn(mutation.begin, mutation.end)
+      if (mutation.op === "clearRange") return this.mayHaveVersionstampedKeyIn(mutation.begin, mutation.end)
       return mutation.op === "versionstampedValue"
     }
     const isTooLarge = this.#size + tx.size > TRANSACTION_LIMIT_BYTES
     if (isTooLarge || request.watches.length > 0 || request.mutations.some(isRefused)) return false
     this.#size += tx.size
     // The request of a failed body lacks the body's reads.
-    if (request instanceof AttemptCommitRequest) this.latest = tx
+    if (request instanceof AttemptCommitRequest) this.lastSucceeded = tx
     else for (const range of tx.toCommitRequest().readConflicts) shared.addReadConflict(range)
     for (const range of request.readConflicts) shared.addReadConflict(range)
     for (const mutation of request.mutations) {
@@ -177,8 +181,8 @@ class SharedCommit {
       else if (mutation.op === "add") shared.add(mutation.key, mutation.operand)
       else if (mutation.op === "clearRange") shared.clearRange(mutation.begin, mutation.end)
       else if (mutation.op === "versionstampedKey") {
-        this.#stamped.push(mutation)
-        this.#stampedPrefixes.add(Bytes.toLatin1(mutation.key).slice(0, mutation.position))
+        this.#versionstampedKeys.push(mutation)
+        this.#versionstampPrefixes.add(Bytes.toLatin1(mutation.key).slice(0, mutation.position))
       }
     }
     shared.isAwaited ||= request.isAwaited === true
@@ -203,10 +207,10 @@ class SharedCommit {
         })
       })
     const rest = [...candidates]
-    let otherWork = rest.find(({ requestMillis }) => requestMillis === undefined)
+    let oldestNonRequest = rest.find(({ requestMillis }) => requestMillis === undefined)
     const pick = (): Candidate => {
-      const picked = rest[0]!.picksNewest() ? otherWork ?? rest.at(-1)! : rest[0]!
-      if (picked === otherWork) otherWork = undefined
+      const picked = rest[0]!.picksNewest() ? oldestNonRequest ?? rest.at(-1)! : rest[0]!
+      if (picked === oldestNonRequest) oldestNonRequest = undefined
       rest.splice(rest.indexOf(picked), 1)
       return picked
     }
@@ -221,7 +225,7 @@ class SharedCommit {
 
   commit(): Effect.Effect<Uint8Array, BackendError> {
     const { shared } = this
-    for (const { key, position, value } of this.#stamped) shared.setVersionstampedKey(key, position, value)
+    for (const { key, position, value } of this.#versionstampedKeys) shared.setVersionstampedKey(key, position, value)
     if (shared.failure !== undefined) return REFUSED
     const onPreCommit = () => shared.onPreCommitted.splice(0).forEach((hook) => hook())
     return Effect.tap(shared.driver.commit(shared.toCommitRequest(), onPreCommit), () => Effect.sync(onPreCommit))

@@ -1,8 +1,11 @@
 /**
- * Speculative reads. A remote store's driver returns the predicted value without a round trip, and validates the
- * prediction with the attempt's next request (see the driver interface in `Backend.ts`).
+ * Saves the round trip of a read whose result is almost certain, such as that of a key that is nearly always absent.
+ * The caller predicts the result with `speculate`, and then reads as usual. A remote store's driver answers with the
+ * prediction at once, and checks it together with the attempt's next request (`speculativeReads` in `Backend.ts`).
  *
- * 1. Only the first attempt of a transaction speculates, and never in strict mode.
+ * The body may thus run on a wrong value. These rules keep that harmless and rare:
+ *
+ * 1. Only the first attempt of a transaction speculates, and never in strict mode, which runs each body twice.
  * 2. If an attempt that speculated fails for any reason except an unknown commit result, the failure does not count as
  *    an attempt and is not reported. The attempt is repeated without speculation, so a wrong prediction never causes a
  *    visible error.

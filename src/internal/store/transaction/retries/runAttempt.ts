@@ -1,9 +1,10 @@
 /**
- * Runs one attempt of a transaction: begins it, runs the body and commits. `retryPolicy.ts` decides what follows a
- * failure.
+ * Runs one attempt of a transaction for the retry loop: begins it, runs the body and commits. `retryPolicy.ts` decides
+ * what follows a failure.
  *
- * Invariant 1 prevents this sequence: a caller times out during the commit, the store applies it, and the hooks that
- * deliver its replies never run.
+ * The difficulty is interruption. If a caller that times out could abandon its commit, the store might apply the
+ * commit, and the hooks that deliver its replies would never run. So an attempt runs uninterruptibly, except for the
+ * parts that are wrapped in `restore`, such as the body.
  *
  * Owner: the calling fiber owns its attempt. The driver's transaction is closed on every exit path.
  *
@@ -80,6 +81,7 @@ const runWithDriver = <A, E>(
   }
   const tx = openAttempt(state, driver)
   const run = runBodyAndCommit(state, tx, restore)
+  // `results` has the body's result for each earlier attempt whose commit may have been applied.
   const mayHaveCommitted = marker !== undefined && state.attempts > 1 && state.results.length > 0
   return Effect.onExitPrimitive(mayHaveCommitted ? recoverOrRun(tx, marker, restore, run, state) : run, () => {
     closeAttempt(state, tx)
@@ -108,8 +110,11 @@ const openAttempt = <A, E>(state: TransactionState<A, E>, driver: DriverTransact
   })
   tx.workClass = workClass
   tx.maySpeculate = !state.hasFailed && !state.isStrict
+  // Such a transaction, for example a heartbeat, shows that the process is alive, so it must not wait behind others.
   if (workClass === "liveness") driver.markUrgent?.()
   if (member !== undefined) member.tx = tx
+  // The slot is the transaction's place under the limit on concurrency. In order to free the slot of a body that waits
+  // for something other than the store, the limiter must see the attempt.
   if (slot !== undefined) slot.runningBody = tx
 
   const testTime = getTestTime(state.clock)
@@ -149,6 +154,7 @@ const commitIfGranted = <A, E>(
 ): Outcome<A, E> => {
   if (!tx.hasWrites) return commitAttempt(tx, value, state)
   const { writes } = state.target
+  // Background loops use this count to tell whether the tenant is idle, so their own periodic checks do not count.
   if (writes !== undefined && state.options.isPoll !== true) writes.count++
   if (tx.failure === undefined && needsReservation(tx, requests)) {
     state.reservation ??= new Reservation(tx, state.clock, state.slot?.requestMillis)
@@ -170,8 +176,9 @@ const awaitCommit = <A, E>(state: TransactionState<A, E>, commit: Outcome<A, E>,
 /** Closes an attempt now or, if its fiber was interrupted during the commit, when that commit has ended. */
 const closeAttempt = <A, E>(state: TransactionState<A, E>, tx: Attempt): void => {
   const { interruptedCommit, marker, slot, workClass } = state
-  const isWork = workClass === "request" || workClass === "call" || (tx.hasWrites && workClass !== "cleanup")
-  if (isWork) slot?.load.scheduler.recordWork()
+  // The scheduler expects more work after an attempt for the application or a write, but not after a poll or a cleanup.
+  const suggestsMoreWork = workClass === "request" || workClass === "call" || (tx.hasWrites && workClass !== "cleanup")
+  if (suggestsMoreWork) slot?.load.scheduler.recordWork()
   state.hasSpeculated = tx.hasSpeculated
   state.operations = tx.readCount + tx.writeCount
   if (interruptedCommit === undefined) return tx.close()

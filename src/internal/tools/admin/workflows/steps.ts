@@ -1,7 +1,10 @@
 /**
- * Turns an execution's stored history into the steps, waits and exits that the admin tools show. Tools lack the
- * application's schemas, so they hide secrets by _masks_, the stored descriptions of which parts of a value are
- * redacted. All reads are bounded snapshot reads.
+ * Turns a workflow execution's stored history into what an operator reads: its steps, what it waits for, and how each
+ * step ended. The raw history would not do, because one sleep can be two entries, and many entries concern only the
+ * engine. All reads are bounded snapshot reads.
+ *
+ * Tools lack the application's schemas, so they hide secrets by _masks_, the stored descriptions of which parts of a
+ * value are redacted.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -85,40 +88,47 @@ export interface StepRow {
   readonly exit: ExitRow | undefined
 }
 
+/** The execution to read, the transaction, and how the operator wants to see values. */
 export interface Reader extends Display {
   readonly tx: Attempt
   readonly address: Address
 }
 
 /** An entry and its stored size. The entry is `undefined` if it is damaged. */
-interface Stored {
+interface SizedEntry {
   readonly entry: Entry | undefined
   readonly bytes: number
 }
 
-const toStored = (value: Chunks.ChunkedValue): Stored => ({ entry: decodeEntry(value), bytes: value.bytes.length })
+const toSizedEntry = (value: Chunks.ChunkedValue): SizedEntry => ({
+  entry: decodeEntry(value),
+  bytes: value.bytes.length
+})
 
 export const readStored = ({ address, tx }: Reader, kind: "history" | "result" | "waits", path?: Tuple.Tuple) =>
-  Effect.map(Chunks.read(tx, keyOf(tx, address, kind, path), "snapshot"), (value) => value && toStored(value))
+  Effect.map(Chunks.read(tx, keyOf(tx, address, kind, path), "snapshot"), (value) => value && toSizedEntry(value))
 
 export const unreadable = (bytes: number): Value => ({ _tag: "Unreadable", problem: "the entry is damaged", bytes })
 
 /** Decodes the mask that was stored with a value. `false` means that the writer's schema has no secret. */
-const writerMask = (data: unknown, stored: unknown): Mask => {
-  if (data === null || stored === false) return ANY
-  return stored === undefined ? UNKNOWN : decodeMask(stored)
+const writerMask = (data: unknown, storedMask: unknown): Mask => {
+  if (data === null || storedMask === false) return ANY
+  return storedMask === undefined ? UNKNOWN : decodeMask(storedMask)
 }
 
-/** A part is hidden if the writer's mask marks it as secret, or if `declared`, the mask of the workers, does. */
+/**
+ * Prepares a value for display. A part is hidden if the mask that was stored with the value marks it as secret, or if
+ * the mask that the workflow's workers have declared does.
+ */
 export const display = (
   { full, values }: Reader,
   data: unknown,
-  stored: unknown,
+  storedMask: unknown,
   bytes: number,
-  declared = UNKNOWN
+  workersMask = UNKNOWN
 ): Value => {
-  const mask = mergeMasks(writerMask(data, stored), declared)
-  const hasNoMask = stored === undefined && mask.length === 0
+  const mask = mergeMasks(writerMask(data, storedMask), workersMask)
+  const hasNoMask = storedMask === undefined && mask.length === 0
   return toDisplayValue(data, bytes, { mask: hasNoMask ? undefined : mask, values, full })
 }
 
@@ -137,11 +147,11 @@ const formatStack = (defect: unknown, depth = 0): string => {
   return cause === undefined || depth >= MAX_CAUSES ? text : `${text}\nCaused by: ${formatStack(cause, depth + 1)}`
 }
 
-/** `manifest` has the masks that a workflow declares: `"0"` for its payload, `"1"` its value and `"2"` its error. */
-export const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Mask = UNKNOWN): ExitRow => {
+/** `workflowMask` is the mask of a workflow's `[payload, value, error]`, so `"1"` and `"2"` select the last two. */
+export const toExitRow = (reader: Reader, { bytes, entry }: SizedEntry, workflowMask: Mask = UNKNOWN): ExitRow => {
   const exit = entry?.value as StoredExit | null | undefined
   if (exit?._tag === "Success") {
-    const value = display(reader, exit.value, exit.mask, bytes, child(manifest, "1"))
+    const value = display(reader, exit.value, exit.mask, bytes, child(workflowMask, "1"))
     return { outcome: "succeeded", value, defect: undefined }
   }
   if (!Array.isArray(exit?.cause) || !exit.cause.every(Predicate.isObject)) {
@@ -155,7 +165,7 @@ export const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Ma
   const outcomeWithoutError = defects.length > 0 ? "died" : "interrupted"
   return {
     outcome: failure === undefined ? outcomeWithoutError : "failed",
-    value: failure && display(reader, failure.error, mask, bytes, child(manifest, "2")),
+    value: failure && display(reader, failure.error, mask, bytes, child(workflowMask, "2")),
     defect,
     ...defect !== undefined && stack !== defect && { stack }
   }
@@ -163,7 +173,7 @@ export const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Ma
 
 // --- steps ---
 
-const MARKER_EXIT: ExitRow = { outcome: "succeeded", value: undefined, defect: undefined }
+const PATCH_EXIT: ExitRow = { outcome: "succeeded", value: undefined, defect: undefined }
 
 export const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?: Partial<StepRow>): StepRow => ({
   kind,
@@ -179,9 +189,9 @@ export const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?:
 })
 
 /** `copy` is the child's exit in the parent's history. Without it, the child's own status gives the outcome. */
-const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, at: number, copy?: Stored) {
+const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, at: number, copy?: SizedEntry) {
   const { tx } = reader
-  const [[row], manifest] = yield* allReads([
+  const [[row], workflowMask] = yield* allReads([
     List.readExecutionRows(tx, [address]),
     readJobManifest(tx, jobTypeOf(address.workflow))
   ])
@@ -189,7 +199,7 @@ const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, 
   const outcome = status === "succeeded" || status === "failed" || status === "interrupted" ? status : undefined
   const exit = copy === undefined
     ? outcome && { outcome, value: undefined, defect: undefined }
-    : toExitRow(reader, copy, manifest)
+    : toExitRow(reader, copy, workflowMask)
   return makeStep("child", address.workflow, row?.startedAt.epochMilliseconds ?? at, {
     childId: address.id,
     childIdempotencyKey: row?.idempotencyKey,
@@ -211,14 +221,14 @@ const readSleep = (reader: Reader, name: string, clock: Entry | undefined): Effe
     }))
 
 /** Returns `undefined` for an entry that is not shown as a step of its own. */
-const readStep = (reader: Reader, path: Tuple.Tuple, stored: Stored): Effect.Effect<StepRow | undefined> => {
+const readStep = (reader: Reader, path: Tuple.Tuple, stored: SizedEntry): Effect.Effect<StepRow | undefined> => {
   // For example, `["step", activity, attempt]`, `["child", workflow, id]` or `["deferred", name]`.
   const [kind, name, last] = path
   const { entry } = stored
   const at = entry?.at ?? 0
   if (typeof name !== "string") return Effect.undefined
   if (kind === "patch") {
-    return Effect.succeed(makeStep("patch", name, at, { endedAt: toDateTime(at), exit: MARKER_EXIT }))
+    return Effect.succeed(makeStep("patch", name, at, { endedAt: toDateTime(at), exit: PATCH_EXIT }))
   }
   if (kind === "clock") return readSleep(reader, name, entry)
   if (kind === "child" && typeof last === "string") {
@@ -257,7 +267,7 @@ export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: numb
     }
     const entries = values.filter((value) => isEntry(value, prefix.length))
     const steps = yield* allReads(
-      entries.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toStored(value)))
+      entries.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toSizedEntry(value)))
     )
     items.push(...steps.filter((step): step is StepRow => step !== undefined && !isPastBackoff(step)))
     count += entries.length
