@@ -19,7 +19,7 @@ export const NEXT_RELEASE: ReadonlyArray<Patch> = [
   // A changed function body, and its revision.
   insertAfter(
     "backend/postgres/sql/commitFunctions.ts",
-    "has_rejections boolean; ${writeVariables(s)}\nBEGIN",
+    "has_rejections boolean; ${writeVariables(schema)}\nBEGIN",
     ` PERFORM nextval('${CALLS}');`
   ),
   insertAfter("backend/postgres/sql/schema.ts", "export const ROUTINES_REVISION = ", "1 + "),

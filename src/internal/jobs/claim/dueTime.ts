@@ -1,10 +1,13 @@
 /**
- * Samples how long the due jobs of a type have waited, for the gauges and the admin tools. PostgreSQL's views answer
- * without a process of the application, so they take their own sample in SQL (`backend/postgres/sql/jobViewParts.ts`).
+ * Estimates since when the oldest due job of a type has waited, so that the gauges and the admin tools can show a
+ * backlog. PostgreSQL's views take their own sample in SQL (`backend/postgres/sql/jobViewParts.ts`).
  *
- * Each concurrency key has its own queue, and there can be too many to read. The sample therefore takes a few keys from
- * each table of `storage/readyKeys.ts`: _markers_ name the keys that may have due jobs, _wake entries_ those with a
- * delayed job, and _holds_ those that wait at a limit.
+ * Each concurrency key has its own queue, and there can be too many to read. The estimate therefore samples a few keys
+ * from each of three tables (`storage/readyKeys.ts`):
+ *
+ * - `ReadyMarkers`: the keys that may have due jobs
+ * - `WakeEntries`: the keys with a delayed job, by its due time
+ * - `HoldEnds`: the keys that are _held_ because they have reached a limit, by the time at which they may run again
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -17,11 +20,12 @@ import { readLevels } from "./queueCursor.ts"
 /** The number of concurrency keys that a sample reads from each end of the markers, where the extreme priorities are. */
 const SAMPLED_KEYS = 8
 
+/** Returns the due time of the first job of each level of a queue. A level is one priority of one kind of job. */
 const readDueTimes = (jobScope: JobScope, concurrencyKey: Tuple.Element | undefined) =>
   Effect.map(readLevels(jobScope, concurrencyKey), (levels) => levels.map(({ first }) => first.scheduledAt))
 
 /** Holds are grouped by the limits that the definition had. A sample reads this many groups, and holds of each. */
-const SAMPLED_VERSIONS = 4
+const SAMPLED_HOLD_GROUPS = 4
 const SAMPLED_HOLDS = 8
 
 /**
@@ -32,7 +36,7 @@ const earliestEndedHold = Effect.fnUntraced(function*(jobScope: JobScope) {
   const { keys, tx } = jobScope
   const times: Array<number> = []
   let after: readonly [number] | undefined
-  for (let versions = 0; versions < SAMPLED_VERSIONS; versions++) {
+  for (let groups = 0; groups < SAMPLED_HOLD_GROUPS; groups++) {
     const rows = (yield* HoldEnds.of(keys).range(tx, { after, limit: SAMPLED_HOLDS, snapshot: true })).filter(
       Table.isIntact
     )
@@ -45,23 +49,27 @@ const earliestEndedHold = Effect.fnUntraced(function*(jobScope: JobScope) {
   return Math.min(...times)
 })
 
-const sampleKeys = Effect.fnUntraced(function*(jobScope: JobScope) {
+const sampleDueTimesOfKeys = Effect.fnUntraced(function*(jobScope: JobScope) {
   const { keys, tx } = jobScope
   if (!(yield* hasKeys(jobScope))) return []
   const markers = ReadyMarkers.of(keys)
-  const [endedHold, [wake], ...sampled] = yield* allReads([
+  const [endedHold, [firstDelayed], ...sampled] = yield* allReads([
     earliestEndedHold(jobScope),
     WakeEntries.of(keys).range(tx, { limit: 1, snapshot: true }),
     markers.range(tx, { limit: SAMPLED_KEYS, snapshot: true }),
     markers.range(tx, { limit: SAMPLED_KEYS, reverse: true, snapshot: true })
   ])
-  const times = yield* allReads(sampled.flat().filter(Table.isIntact).map(({ key }) => readDueTimes(jobScope, key[3])))
-  return [endedHold, wake?.key?.[0] ?? Infinity, ...times.flat()]
+  const times = yield* allReads(
+    sampled.flat().filter(Table.isIntact).map(({ key: [, , , concurrencyKey] }) =>
+      readDueTimes(jobScope, concurrencyKey)
+    )
+  )
+  return [endedHold, firstDelayed?.key?.[0] ?? Infinity, ...times.flat()]
 })
 
-/**
- * Returns the earliest due time among the first jobs of each level, or `Infinity` if there are none. It reads the jobs without
- * a key, and a sample of the keys that no limit holds.
- */
+/** Returns the earliest due time among the jobs without a key and those of the sampled keys, or `Infinity`. */
 export const earliestDueTime = (jobScope: JobScope): Effect.Effect<number> =>
-  Effect.map(allReads([readDueTimes(jobScope, undefined), sampleKeys(jobScope)]), (times) => Math.min(...times.flat()))
+  Effect.map(
+    allReads([readDueTimes(jobScope, undefined), sampleDueTimesOfKeys(jobScope)]),
+    (times) => Math.min(...times.flat())
+  )

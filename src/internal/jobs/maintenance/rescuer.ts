@@ -1,23 +1,22 @@
 /**
- * The maintenance loop of a job type. As the rescuer, it returns jobs with expired leases to pending or marks them
- * dead. It also starts the cleaners, which remove ended jobs and unused rows. It does not wait for them, because they
- * yield to other work and can have a backlog of hours.
+ * The maintenance loop of a job type. The jobs of a crashed worker would stay running forever, so this loop, the
+ * rescuer, returns jobs with expired leases to pending or marks them dead. It also starts the cleaners, which remove
+ * ended jobs and unused rows. It does not wait for them, because they can have a backlog of hours.
  *
- * A _lease record_ is a row that lists one or more running jobs of one owner. Each renewal replaces the record's
- * _heartbeat key_. That key's only column, `key[0]`, is the versionstamp (`stamp`) of the commit, so heartbeat keys
- * sort in commit order. Its value is the record's name.
+ * A worker lists its running jobs in _lease records_. Each renewal replaces a record's _heartbeat key_ with one that
+ * sorts after all others, because its only column, `key[0]`, is the commit's versionstamp (`stamp`). The rescuer notes
+ * the newest heartbeat key, and the time on its own clock, as a _checkpoint_. One lease timeout later, every key up to
+ * that one which still exists belongs to a lease that was not renewed.
  *
  * The rescuer must not mistake an outage for a crash: the store is down for a minute, no worker can renew its lease,
  * and on its return every running job would be started a second time. Invariant 6 prevents that.
  *
  * Owner: one fiber per job type and tenant layer, in the tenant's scope. Workers, `accept` and subscriptions start it.
  *
- * 1. Clocks of different processes are never compared. The rescuer records a checkpoint: the newest heartbeat key and
- *    the local monotonic time at which it was seen. One lease timeout later, every heartbeat key up to the checkpoint
- *    belongs to an expired lease, because a heartbeat would have replaced the key. A lease owner that has sent no
- *    heartbeat since the stored timeout changed may not know the new timeout. The rescuer allows such an owner
- *    `TIMEOUT_PROPAGATION_MILLIS` to learn it, counted from when the rescuer saw the change. Only then does the new
- *    timeout start to run for that lease.
+ * 1. Clocks of different processes are never compared: a checkpoint has the local monotonic time. A lease owner that
+ *    has sent no heartbeat since the stored timeout changed may not know the new timeout. The rescuer allows such an
+ *    owner `TIMEOUT_PROPAGATION_MILLIS` to learn it, counted from when the rescuer saw the change. Only then does the
+ *    new timeout start to run for that lease.
  * 2. Each batch is bounded in jobs and bytes. A failed batch is retried with a smaller size, and batches grow again
  *    while they succeed. A checkpoint is dropped only after a batch finds no more heartbeat keys up to it. Unreadable
  *    rows are skipped.
@@ -100,7 +99,7 @@ interface RescuerState {
   /**
    * The monotonic time by which the next iteration should run. Any time beyond it counts as a stall of this process.
    */
-  lateAtMillis: number
+  stallBeginsAtMillis: number
 }
 
 /** Returns whether the oldest heartbeat precedes the timeout change. */
@@ -113,6 +112,10 @@ const hasHeartbeatBefore = (
     ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key![0], timeoutChangeStamp) < 0
   )
 
+/**
+ * Reads what one iteration needs. It includes two watched keys, so that the wait after the iteration misses no change:
+ * "changed" follows every change of a job, and "revoked" only the revocation of a lease.
+ */
 const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
   const { keys } = runtime
   const [observeChanged, observeRevoked] = [runtime.changedWatch.beginRead(), runtime.revokedWatch.beginRead()]
@@ -176,7 +179,10 @@ const readExpired = Effect.fnUntraced(function*({ keys, tx }: JobScope, upTo: Ui
   return { entries: entries.slice(0, count), names, hasCleared }
 })
 
-/** Returns the transaction that expires one batch of the leases whose last heartbeat is not after the stamp `upTo`. */
+/**
+ * Returns the transaction that expires one batch of the leases whose last heartbeat is not after the stamp `upTo`. A
+ * batch passes over the first `skip` jobs, which earlier batches could not read.
+ */
 const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">, upTo: Uint8Array): SweepBatch =>
   Effect.fnUntraced(function*(jobScope, limit, skip) {
     const { keys, tx } = jobScope
@@ -197,6 +203,7 @@ const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">
       }
     )
     const ids = entries.slice(skip).flatMap(({ id }) => id === undefined ? [] : [id])
+    // Fetch together what `expireOne` will read for each job.
     lookAheadOfJobs(jobScope, ids, (trial, id, row, budget) => {
       budget.recordData(row.body.dataBytes)
       return readForFailure(trial, id, row)
@@ -207,10 +214,10 @@ const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">
 
 /**
  * Returns the stored checkpoint (invariant 7) and its expiry, or `undefined` if no job is running. It is replaced if it
- * covers no running job, if the lease timeout has changed since, if its time is in the future, or if its stamp is
- * `spent`, which means that its jobs have just been rescued.
+ * covers no running job, if the lease timeout has changed since, if its time is in the future, or if its jobs have just
+ * been rescued (`rescuedStamp`).
  */
-const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: Uint8Array | undefined) {
+const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, rescuedStamp: Uint8Array | undefined) {
   const { keys, tx } = jobScope
   const [heartbeats, checkpoints] = [Heartbeats.of(keys), Settings.StoredCheckpoint.of(keys)]
   const [stored, [oldest], [newest], change = new Uint8Array(), { leaseTimeoutMillis }] = yield* allReads([
@@ -228,8 +235,8 @@ const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: 
   const isUsable = ({ seenAtMillis, stamp }: Checkpoint): boolean => {
     const coversOldest = Tuple.compareBytes(stamp, notBeforeChange(oldest.key![0])) >= 0
     const isInFuture = seenAtMillis > tx.timeMillis + MAX_CLOCK_SKEW_MILLIS
-    const isSpent = spent !== undefined && Tuple.equalsBytes(spent, stamp)
-    return coversOldest && !isInFuture && !isSpent
+    const wasRescued = rescuedStamp !== undefined && Tuple.equalsBytes(rescuedStamp, stamp)
+    return coversOldest && !isInFuture && !wasRescued
   }
   let checkpoint = stored?.value
   if (checkpoint === undefined || !isUsable(checkpoint)) {
@@ -248,10 +255,10 @@ const taskKey = ({ type }: JobTypeRuntime, name: string): string => `${name} ${e
 /** Does the loop's due work for `runUntilIdle`, and returns the time at which the next lease expires. */
 export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel) {
   const { keys, tenant } = runtime
-  const update = (spent?: Uint8Array) =>
+  const update = (rescuedStamp?: Uint8Array) =>
     runTransaction(tenant, (tx) =>
       allReads([
-        updateCheckpoint({ model, tx, keys }, spent),
+        updateCheckpoint({ model, tx, keys }, rescuedStamp),
         readKeyWork({ tx, keys }),
         ...ENDED_STATES.map((state) =>
           Effect.map(nextRemovalTime(tx, keys, model, state), (millis) => millis < tx.timeMillis)
@@ -300,8 +307,8 @@ const runIteration = Effect.fnUntraced(function*(
   const monotonicNow = yield* monotonicTimeMillis
   const now = yield* Clock.currentTimeMillis
   // While this process was stalled, its own workers could not renew their leases.
-  for (const checkpoint of checkpoints) checkpoint.seenAtMillis += Math.max(0, monotonicNow - state.lateAtMillis)
-  state.lateAtMillis = monotonicNow + MAX_COUNTED_INTERVALS * leaseTimeoutMillis / CHECKPOINTS_PER_TIMEOUT
+  for (const checkpoint of checkpoints) checkpoint.seenAtMillis += Math.max(0, monotonicNow - state.stallBeginsAtMillis)
+  state.stallBeginsAtMillis = monotonicNow + MAX_COUNTED_INTERVALS * leaseTimeoutMillis / CHECKPOINTS_PER_TIMEOUT
   const latest = checkpoints.at(-1)
   if (newestStamp !== undefined && (latest === undefined || Tuple.compareBytes(newestStamp, latest.stamp) > 0)) {
     if (checkpoints.length < MAX_CHECKPOINTS) checkpoints.push({ stamp: newestStamp, seenAtMillis: monotonicNow })
@@ -362,7 +369,7 @@ export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =
     checkpoints: [],
     timeoutChange: new ChangeTimer(),
     epoch: undefined,
-    lateAtMillis: Infinity
+    stallBeginsAtMillis: Infinity
   }
   const step = retryUntilSuccess(
     loopOptions(type, "the maintenance loop"),

@@ -67,13 +67,13 @@ import { hasEnded } from "../storage/parents.ts"
 import { type Row, Schedules } from "../storage/scheduleRow.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import {
-  displacedBy,
   effectiveCatchUpWindow,
   formatTime,
   heartbeatInterval,
   HEARTBEATS_PER_WINDOW,
   type LocalProgress,
   makeIsHandled,
+  nextDisplacedList,
   nextOverdueMillis,
   resolveStart,
   runningSince
@@ -274,7 +274,7 @@ const runIteration = Effect.fnUntraced(function*(
     isPaused,
     sinceMillis: runningSince(schedule, row, from),
     // Keeps the progress of the other expressions that have written the row, so that they can continue.
-    displaced: row && displacedBy(schedule, row, from),
+    displaced: row && nextDisplacedList(schedule, row, from),
     windowMillis: Math.min(effectiveCatchUpWindow(schedule, due), Number.MAX_SAFE_INTEGER),
     missed: schedule.missed,
     missedLimit: schedule.missedLimit

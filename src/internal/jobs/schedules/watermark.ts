@@ -1,14 +1,15 @@
 /**
- * Decides from which time a process continues a cron schedule. Usually that is the _watermark_ in the schedule's row,
- * the time up to which all occurrences are handled. This module deals with the cases in which it cannot be trusted.
+ * Decides from which time a process continues a cron schedule, so that it neither repeats occurrences nor invents
+ * missed ones. Usually that is the _watermark_ in the schedule's row, the time up to which all occurrences are handled.
+ * This module deals with the cases in which the watermark cannot be trusted.
  *
  * For example, a deploy changes a daily schedule to an hourly one at 15:30. The watermark is still midnight, so
  * continuing from it would treat 15 occurrences as missed that were never scheduled.
  *
- * The row belongs to one cron expression at a time, named by its `identity`. A process with another expression
- * _displaces_ it by writing the row, and saves the progress of the previous expression in the list `displaced`. Each
- * expression has handled its occurrences after `sinceMillis` and up to `watermarkMillis`. The row's _heartbeat_ is the
- * time at which a process that runs the schedule last wrote it.
+ * During a rolling deploy, processes with the old and the new expression write the same row in turn. The row has the
+ * `identity` (expression and time zone) of its latest writer, and the time of that write as its _heartbeat_. Its list
+ * `displaced` keeps the progress of the other expressions. Each has handled its occurrences after `sinceMillis` and up
+ * to `watermarkMillis`.
  *
  * 1. A schedule restarts from the current time, without catching up, in four cases: it has no row; the row does not
  *    know its expression and time zone; no process ran the schedule for `catchUpWindow`; or a wrong clock stored a next
@@ -19,10 +20,10 @@
  *    the others.
  * 3. An expression that takes the row over keeps the watermark of the one that it displaces, so either can catch up
  *    after a restart. If two expressions share an occurrence, only the first to handle it adds a job.
- * 4. An expression is _overdue_ when its next occurrence has stayed unhandled beyond a grace period, and is _retired_
- *    if a process with another expression writes the row after that. Only the length of its absence tells a replaced
- *    expression from one whose processes are briefly down, so a retired expression that returns does not catch up, and
- *    logs which occurrences it skips.
+ * 4. An expression that a deploy has replaced must not catch up if it returns much later, as in a rollback. Only the
+ *    length of its absence tells it from one whose processes are briefly down. It is _overdue_ when its next occurrence
+ *    has stayed unhandled beyond a grace period, and is _retired_ if another expression writes the row after that. A
+ *    retired expression that returns logs which occurrences it skips.
  */
 import * as DateTime from "effect/DateTime"
 import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
@@ -67,6 +68,7 @@ export const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number
 
 export const formatTime = (millis: number): string => DateTime.formatIso(DateTime.makeUnsafe(millis))
 
+/** `stored` is `undefined` if the schedule has no row, and its `value` is `undefined` if the row is damaged. */
 export const resolveStart = (
   schedule: CronSchedule,
   stored: { readonly value: Row | undefined } | undefined,
@@ -76,9 +78,11 @@ export const resolveStart = (
   const { watermarkMillis } = local
   if (stored === undefined) return { from: now }
   const row = stored.value
-  const localWatermark = Math.min(watermarkMillis ?? now, now)
-  if (row === undefined) return { from: localWatermark, warning: "was restarted because its stored row cannot be read" }
-  if (row.identity !== schedule.identity) return resolveForeignStart(schedule, row, local, now)
+  const processWatermark = Math.min(watermarkMillis ?? now, now)
+  if (row === undefined) {
+    return { from: processWatermark, warning: "was restarted because its stored row cannot be read" }
+  }
+  if (row.identity !== schedule.identity) return resolveStartAfterOtherExpression(schedule, row, local, now)
   // The stored next occurrence is meaningless while the schedule is paused.
   if (row.isPaused) return { from: now }
   const furthest = Math.max(row.watermarkMillis, row.nextMillis ?? -Infinity)
@@ -86,7 +90,7 @@ export const resolveStart = (
     const problem = `its stored next occurrence ${formatTime(furthest)} is too far ahead of the current time ${
       formatTime(now)
     }`
-    return { from: localWatermark, warning: `was restarted because a clock was wrong: ${problem}` }
+    return { from: processWatermark, warning: `was restarted because a clock was wrong: ${problem}` }
   }
   // The catch-up window also applies to a process that has been running the schedule all along, because its machine may
   // have slept or its clock may have jumped.
@@ -116,9 +120,14 @@ const restartAfterGap = (row: Row, now: number): Start => ({
 })
 
 /** Like `resolveStart`, for a row that was written for another expression. */
-const resolveForeignStart = (schedule: CronSchedule, row: Row, local: LocalProgress, now: number): Start => {
+const resolveStartAfterOtherExpression = (
+  schedule: CronSchedule,
+  row: Row,
+  local: LocalProgress,
+  now: number
+): Start => {
   if (local.wasInactive) return { from: now }
-  const own = findDisplaced(schedule, row)
+  const own = findSavedProgress(schedule, row)
   if (local.watermarkMillis !== undefined) {
     const handledMillis = Math.max(local.watermarkMillis, own?.watermarkMillis ?? -Infinity)
     return { from: Math.min(handledMillis, now) }
@@ -138,12 +147,13 @@ const resolveForeignStart = (schedule: CronSchedule, row: Row, local: LocalProgr
   return { from, warning: `${warning}. ${skipped}. Add a missing job with \`schedules run --at\`` }
 }
 
-const findDisplaced = (schedule: CronSchedule, row: Row | undefined) =>
+/** Returns the progress of this process's expression, if another expression has displaced it from the row. */
+const findSavedProgress = (schedule: CronSchedule, row: Row | undefined) =>
   row?.displaced?.find(({ identity }) => identity === schedule.identity)
 
 /** Returns the row's `sinceMillis` for a schedule that continues at `from`. */
 export const runningSince = (schedule: CronSchedule, row: Row | undefined, from: number): number => {
-  const own = row?.identity === schedule.identity ? row : findDisplaced(schedule, row)
+  const own = row?.identity === schedule.identity ? row : findSavedProgress(schedule, row)
   return own === undefined || from > own.watermarkMillis ? from : Math.min(own.sinceMillis, from)
 }
 
@@ -178,11 +188,11 @@ export const nextOverdueMillis = (schedule: CronSchedule, row: Row): number => {
 }
 
 /** Returns the displaced expressions, latest first, when `schedule` continues at `from` and writes the row. */
-export const displacedBy = (schedule: CronSchedule, row: Row, from: number): Row["displaced"] => {
+export const nextDisplacedList = (schedule: CronSchedule, row: Row, from: number): Row["displaced"] => {
   if (row.identity === schedule.identity && row.displaced === undefined) return undefined
   const { displaced = [], identity, sinceMillis, watermarkMillis } = row
   // An expression that is new to the row is meant to replace the one that it finds, which therefore gets no extra time.
-  const graceMillis = findDisplaced(schedule, row) === undefined ? 0 : DEPLOY_GRACE_MILLIS
+  const graceMillis = findSavedProgress(schedule, row) === undefined ? 0 : DEPLOY_GRACE_MILLIS
   const entries = [
     { identity, sinceMillis, watermarkMillis, overdueMillis: overdueAt(row) + graceMillis },
     ...displaced

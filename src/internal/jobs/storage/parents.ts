@@ -1,8 +1,13 @@
 /**
- * The tables of job dependencies (`dependsOn`), and a dependent's records of its parents. A _dependent_ is a job that
- * waits for other jobs, its _parents_. Each parent row holds the parent's outcome, and small results are copied next to
- * it. The results are therefore available when the dependent runs, even if the parents have since changed or been
- * removed.
+ * The tables of job dependencies (`dependsOn`). A _dependent_ is a job that waits for other jobs, its _parents_.
+ * `dependents.ts` has the logic. The relation is stored in both directions:
+ *
+ * - `Dependents` tells a parent that ends which jobs wait for it. It is keyed by a `DependentsId` and not by the
+ *   parent's id, so that a later job with the same id does not inherit them. If there are too many for one transaction,
+ *   the parent's outcome waits in `Outcomes` until all have it.
+ * - `Parents` has a dependent's row for each parent, at the parent's `position` in `dependsOn`. The row receives the
+ *   outcome, and a small result is copied to `ParentData`. Both are therefore available when the dependent runs, even
+ *   if the parent has since changed or been removed.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -53,6 +58,9 @@ export interface ParentRow extends LinkedParent {
 }
 
 const OUTCOME_STATES = ["finished", "dead", "removed"] as const
+/**
+ * A `DependentsId` is the read version at which a parent got its first dependent, and a number that makes it unique.
+ */
 const DEPENDENTS_ID = [Key.integer("version"), Key.integer("nonce")] as const
 const DependentsIdSchema = Schema.Tuple([Schema.Natural, Schema.Natural])
 

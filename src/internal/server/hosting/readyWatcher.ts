@@ -1,16 +1,15 @@
 /**
- * Finds the ready servers that are placed on one host. It follows the notification logs of the host's shards
- * (`queue/notificationLog.ts`), and scans the ready index whenever it may have missed a notification.
+ * Tells a host which of its servers have work (are _ready_), without a watch for each server.
  *
- * A server is ready when it has work. Its sender writes a ready marker into the ready index, which is complete but
- * costly to scan. It also notifies the host: in memory if that is in the same process, and otherwise through the log of
- * the server's shard (its group, by the hash of the tuid). One more log, `all`, is read by every host.
+ * A sender always writes a marker into the ready index, which is complete but costly to scan. It therefore also
+ * notifies the host: in memory if that is in the same process, and otherwise through a log
+ * (`queue/notificationLog.ts`). There is one log for each _shard_, a group of servers by the hash of the tuid, and the
+ * log `all` is read by every host. The watcher follows the logs of its host's shards, and scans the index whenever it
+ * may have missed a notification. It offers the host each ready server for which the placement prefers that host.
  *
  * Suppose that a sender notifies its own process's host, which closes before it runs the server. No log has an entry,
- * so the message would wait for another host's poll. The closing host therefore asks all hosts to scan (4).
- *
- * The placement assigns each server to one live host, its preferred host. That host activates an offered server
- * (creates its record in memory), and puts it in its bounded run queue.
+ * so the message would wait for another host's poll. The closing host therefore _hands over_: it asks all hosts to scan
+ * (4).
  *
  * Owner: one watcher per host. Its loops run in the host's scope.
  *
@@ -20,8 +19,9 @@
  *    empty log entry (left by a trim or a request to scan), a store failure, a possible loss of commits as in a
  *    restore, and a notification that did not fit in the run queue. A poll (`store/watches/pollGate.ts`) finds the work
  *    of a host that crashed before its peers could notice it.
- * 3. A scan waits while the run queue is full. Until it has finished, notifications activate only servers for which a
- *    caller waits, so that they cannot starve the servers that the scan has not reached.
+ * 3. A scan waits while the host's bounded run queue is full. Until it has finished, a notification adds a new server
+ *    to the host only if a caller waits for it, so that notifications cannot starve the servers that the scan has not
+ *    reached.
  * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a server
  *    that it has left to a scan of its own, and one whose sender commits after the watcher has stopped.
  * 5. A delegation, another host's request to run one of its servers (`delegator.ts`), exists only in a log, so no scan
@@ -73,7 +73,7 @@ export interface ReadyServer {
   readonly awaitedUntilMillis: number
 }
 
-/** Whether an offer may activate a server, or only schedules one that already has an activation. */
+/** Whether an offer may activate a server (create its record in the host's memory), or only schedules an active one. */
 export type Admits = "any" | "activeOnly"
 
 /** The parts of a host that the watcher uses. */
@@ -109,9 +109,12 @@ export class ReadyWatcher {
   #isIdle = true
   /** Whether the current scan has found the run queue full. */
   #isBacklogged = false
-  /** Whether a local notification was left to a scan since the last change of placement. */
+  /**
+   * Whether the host has refused an in-memory notification since the last change of placement. No log has it, so this
+   * host must hand over if it closes or its servers move (4).
+   */
   #hasRefusedLocal = false
-  /** Asks all hosts to scan, after the loop that normally does so has ended. */
+  /** Set once the watcher has stopped. It replaces the loop that hands over. */
   #forkHandOver: (() => void) | undefined
   readonly #hasCapacity = Latch.makeUnsafe(true)
   readonly #needsScan = Latch.makeUnsafe(false)
@@ -142,7 +145,7 @@ export class ReadyWatcher {
     if ([...this.#readers.values()].every((reader) => reader.hasPosition)) this.#requestScan()
   }
 
-  /** Drops the positions in the logs, which causes a scan. */
+  /** Forgets how far the logs were read, when that can no longer be trusted. The next read of them starts a scan. */
   restart(): void {
     this.#readers.clear()
     this.#untrimmed.clear()
@@ -172,7 +175,7 @@ export class ReadyWatcher {
 
   /** Takes a position at the end of each log. After a failure, the loop that follows the logs does so. */
   get seekToEnd(): Effect.Effect<void> {
-    return Effect.ignore(this.#compareLogs())
+    return Effect.ignore(this.#checkLogsForAppends())
   }
 
   /** Starts the watcher's loops, which end with the scope. */
@@ -187,7 +190,7 @@ export class ReadyWatcher {
       const ends = [...this.#untrimmed]
       const clear = write((tx) => {
         for (const [reader, last] of ends) {
-          // A restart drops the entries, whose keys can be invalid.
+          // After `restart`, the remembered keys can be invalid, and `#untrimmed` no longer has them.
           if (this.#untrimmed.has(reader)) reader.trim(tx, last)
         }
       })
@@ -265,7 +268,7 @@ export class ReadyWatcher {
       if (!loop.isPoll) return readChanged
       const wasIdle = this.#isIdle
       this.#isIdle = true
-      return wasIdle ? this.#compareLogs(watchLogs) : readChanged
+      return wasIdle ? this.#checkLogsForAppends(watchLogs) : readChanged
     })
     return Effect.onError(loop.iterate(read), () => Effect.sync(() => this.restart()))
   }
@@ -274,7 +277,7 @@ export class ReadyWatcher {
    * Reads the logs that are known to be behind, and finds out with one read whether any other may be. The poll of an idle
    * host would otherwise cost a read for each shard.
    */
-  #compareLogs(watchLogs?: (tx: Attempt) => void) {
+  #checkLogsForAppends(watchLogs?: (tx: Attempt) => void) {
     const read = runTransaction(this.#host.tenant, (tx) => {
       watchLogs?.(tx)
       const behind = [...this.#readers.values()].filter((reader) => reader.isBehind)

@@ -7,8 +7,9 @@
  * Owner: the tenant layer. One fiber reads and watches the row that stores the pause, from the gate's first use until
  * the layer closes, so a layer that only reads and sends has no watch.
  *
- * 1. The gate is not open until the pause has been read. It must be read again after `confirm` has found a change, and
- *    after this process has paused or resumed the tenant. A pause by this process therefore applies here at once.
+ * 1. The gate opens only once it has read that the tenant is not paused. It closes and reads again whenever its
+ *    knowledge is out of date: when this process pauses or resumes the tenant, and when `confirm` finds another value
+ *    in the store. A pause by this process therefore applies here at once.
  * 2. The gate only keeps work from starting. It interrupts nothing, and no transaction waits for it.
  */
 import * as Clock from "effect/Clock"
@@ -68,7 +69,8 @@ export class WorkGate {
   #firstRead: Latch.Latch | undefined
   /** `undefined` while the pause must be read. */
   #isPaused: boolean | undefined
-  #invalidations = 0
+  /** Lets a read notice that the pause has changed while it ran, so that its result is ignored. */
+  #forgetCount = 0
   #loop: WatchLoop | undefined
 
   constructor(target: TransactionTarget, context: Context.Context<never>, scope: Scope.Scope) {
@@ -112,17 +114,17 @@ export class WorkGate {
     return Effect.suspend(() => this.isClockWrong ? Effect.fail(this.refusal) : Effect.void)
   }
 
-  /** Starts to follow the pause, and waits until the first read has succeeded or failed. */
+  /** Starts the fiber that watches the pause, and waits until its first read has succeeded or failed. */
   get follow(): Effect.Effect<void> {
     return Effect.suspend(() => this.#start().await)
   }
 
   /**
-   * Returns whether the gate is closed while `context` belongs to running work of this layer, such as a job. The calls
-   * that such work has sent then wait beyond their timeout. A timeout would use up an attempt or become the work's
-   * result, and a retry would send a call again that is still queued.
+   * Returns whether the gate is closed, and `context` belongs to work of this layer that is still running, such as a
+   * job. A call of that work then waits beyond its timeout, because no server may handle it. A timeout would use up an
+   * attempt or become the work's result, and a retry would send a call again that is still queued.
    */
-  hasClosedBehind(context: Context.Context<never>): boolean {
+  isClosedDuringWork(context: Context.Context<never>): boolean {
     return this.isClosed && Context.get(context, CurrentWork)?.gate === this
   }
 
@@ -142,13 +144,14 @@ export class WorkGate {
   }
 
   /**
-   * Returns whether the gate is unused or agrees with the stored pause, and otherwise makes it catch up. The watch is late
-   * after the process was frozen or the store was replaced.
+   * Compares the pause that the gate knows with the stored one, because its watch is late after the process was frozen
+   * or the store was replaced. Returns `true` if they agree or the gate was never used. If they differ, the gate reads
+   * again.
    */
   get confirm(): Effect.Effect<boolean, never, Transaction> {
     return withAttempt((tx) =>
       this.#firstRead === undefined ? Effect.succeed(true) : Effect.map(isPausedIn(tx), (isPaused) => {
-        if (this.#isPaused === !isPaused) this.#invalidate()
+        if (this.#isPaused === !isPaused) this.#forgetPause()
         return this.#isPaused === isPaused
       })
     )
@@ -166,11 +169,11 @@ export class WorkGate {
     const firstRead = Latch.makeUnsafe(false)
     this.#firstRead = firstRead
     const { backend, prefix } = this.#target
-    const stopClock = this.#clockCheck?.listen(() => this.#publish())
+    const stopClock = this.#clockCheck?.listen(() => this.#applyChange())
     let stopNotifier: (() => void) | undefined
     const run = withWatchLoop(this.#target, (loop) => {
       this.#loop = loop
-      stopNotifier = backend.notifier.listen(Bytes.toLatin1(pauseKey(prefix)), () => this.#invalidate())
+      stopNotifier = backend.notifier.listen(Bytes.toLatin1(pauseKey(prefix)), () => this.#forgetPause())
       const step = loop.iterate(Effect.ensuring(this.#read(loop), firstRead.open))
       return backgroundLoop({ component: "hosts", name: "following the tenant's pause", workClass: "delivery" }, step)
     })
@@ -184,8 +187,8 @@ export class WorkGate {
     return firstRead
   }
 
-  #invalidate(): void {
-    this.#invalidations++
+  #forgetPause(): void {
+    this.#forgetCount++
     this.#isPaused = undefined
     this.#opened.closeUnsafe()
     this.#upToDate.closeUnsafe()
@@ -194,20 +197,20 @@ export class WorkGate {
 
   #read(loop: WatchLoop) {
     return Effect.gen({ self: this }, function*() {
-      const invalidations = this.#invalidations
+      const forgetCount = this.#forgetCount
       const isPaused = yield* runTransaction(this.#target, (tx) => {
         loop.watch(tx, pauseKey(tx.prefix))
         return isPausedIn(tx)
       })
-      if (invalidations !== this.#invalidations || isPaused === this.#isPaused) return
+      if (forgetCount !== this.#forgetCount || isPaused === this.#isPaused) return
       this.#isPaused = isPaused
       this.#upToDate.openUnsafe()
-      this.#publish()
+      this.#applyChange()
       if (isPaused) yield* logWarning(PAUSED)
     })
   }
 
-  #publish(): void {
+  #applyChange(): void {
     if (this.#isPaused === false && !this.isClockWrong) this.#opened.openUnsafe()
     else this.#opened.closeUnsafe()
     for (const listener of Array.from(this.#listeners)) listener()

@@ -35,12 +35,16 @@ export const withAttempt = <A, E, R>(
 ): Effect.Effect<A, E, R | Transaction> =>
   Effect.withFiber(({ context }) => use(Context.getUnsafe(context, CurrentAttempt), context))
 
-/** Runs a body in an attempt. Its fibers get their own scheduler, which an exclusive section can park. */
+/**
+ * Runs a body in an attempt. The body's fibers get a scheduler of their own. It reveals a body that waits for anything
+ * but the store, and lets a `callTx` pause the body's other fibers, so that they write nothing meanwhile.
+ */
 export const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
   Effect.withFiber((fiber) => {
     const scheduler = new CountingScheduler(unwrapScheduler(fiber.getRef(Scheduler.Scheduler)))
     scheduler.root = fiber
     tx.scheduler = scheduler
+    // Reads run in the context outside the body, so that they go on while the body's fibers are paused.
     tx.reads.context ??= fiber.context
     return Effect.setContext(
       body,

@@ -3,28 +3,32 @@
  * timer, one at a time and in the same order in every replay. Otherwise a timeout could win a race, the signal could
  * arrive later, and a replay that finds both could take the other branch.
  *
- * A _run_ is one pass through the function. Each event has a _key_, such as `["step","charge",1]`, and the fibers that
- * await it form a _wait_. An event is first _recorded_, which gives it its place in the order, and then _delivered_,
- * which resumes those fibers. A _call_ is work that the function starts: an activity, or an operation such as a poll.
+ * For example, the function calls the activity `charge`:
  *
- * A _mark_ stores an event's place, or that a wait was open ("awaited") or cancelled. The loop knows nothing of
- * storage: it takes the marks of earlier runs, and returns new ones.
+ * - Its fiber calls `wait` with the event's key, `["step","charge",1]`. This opens a `Wait` of the kind `call`.
+ * - The driver starts the activity, whose end is reported with `complete`.
+ * - `record` gives the event its place in the order, by adding a _mark_ that the driver stores.
+ * - `deliver` resumes the fiber, and `run` runs it until it waits again.
+ *
+ * A replay takes the order from the marks of the earlier runs. Other marks say which waits were open or cancelled, so
+ * that changed code is noticed. The loop itself does not use the store.
  *
  * Owner: one run, whose driver (`driver.ts`) calls `run`, `deliver` and `record`.
  *
  * 1. The function's fibers run in one queue of tasks. An event is delivered only when that queue is empty, so the same
  *    events in the same order have the same effect.
  * 2. Only recorded events are delivered, in the order of their marks (`marks.ts`). A first run and a replay thus take one path.
- * 3. A wait that loses its last waiter is marked as cancelled, and is never started or delivered afterwards. A later wait
- *    for its key belongs to the next generation, which has its own marks.
+ * 3. A wait that loses its last fiber, as the loser of a race does, is marked as cancelled, and is never started or
+ *    delivered afterwards. A later wait for its key has the next `generation`, with its own marks.
  * 4. A replay skips no event: until the function awaits the next one of an earlier run, nothing else is delivered.
  * 5. A wait inside an activity is _unordered_: the function sees only the activity's result, so the wait's event gets a
  *    `note` instead of a place in the order.
- * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
- *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
- * 7. A wait is marked as awaited if it is open at a suspension, or at an event or a commit of another wait. So is a
- *    timer whose deadline is stored. A call that is the only open wait is not marked, because that would cost a commit,
- *    unless it is in `markedFirst`.
+ * 6. After `drop` has abandoned the run, every wait ends with interruption, and no mark is added. A loop that catches
+ *    the interruption would spin, so waits block for good once there have been far more of them than the finalizers of
+ *    the run can need.
+ * 7. A wait is marked as awaited, which obliges every replay to open it, if it is open at a suspension, or at an event
+ *    or a commit of another wait. So is a timer whose deadline is stored. A call that is the only open wait is not
+ *    marked, because that would cost a commit, unless it is in `markedFirst`.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -102,14 +106,14 @@ export interface Candidate extends Arrival {
   readonly wait: Wait
 }
 
-const isUndecided = ({ wait }: Candidate): boolean => wait.waiters.size > 0 && !wait.isRecorded
+const isAwaitedAndUnrecorded = ({ wait }: Candidate): boolean => wait.waiters.size > 0 && !wait.isRecorded
 
-const countOf = ({ kind, wasCancelled }: Wait) => wasCancelled ? "cancelled" : kind
+const counterNameOf = ({ kind, wasCancelled }: Wait) => wasCancelled ? "cancelled" : kind
 
-const unorderedSlot = (key: string): string => `~${key}`
+const unorderedWaitKey = (key: string): string => `~${key}`
 
 /** Returns the key in `waits`. The function and an activity that await the same event have separate waits. */
-const toSlot = (key: string, { isOrdered }: Source): string => isOrdered ? key : unorderedSlot(key)
+const toWaitKey = (key: string, { isOrdered }: Source): string => isOrdered ? key : unorderedWaitKey(key)
 
 export class EventLoop {
   /** The time of the latest event. */
@@ -146,20 +150,23 @@ export class EventLoop {
   #endedAfter = Infinity
   /** The open waits that have no mark. */
   readonly #unmarked = new Set<Wait>()
-  /** The delivered events by key, and those among them that have cancelled a wait. */
+  /**
+   * The delivered events by key, and those among them that have decided a race: they have caused a wait's cancellation.
+   */
   readonly #delivered = new Map<string, RecordedEvent>()
-  readonly #deciding = new Set<RecordedEvent>()
+  readonly #raceDeciders = new Set<RecordedEvent>()
   readonly #generations = new Map<string, number>()
-  readonly #ordinals = new Map<string, number>()
+  readonly #useCounts = new Map<string, number>()
   readonly #arrivals = new Map<string, Arrival>()
   readonly #deadlines = new Map<string, number>()
   readonly #deliverable = new SortedQueue<{ readonly index: number; readonly wait: Wait }>(
     (a, b) => a.index - b.index,
     ({ wait }) => wait.waiters.size > 0
   )
-  readonly #signals = new SortedQueue<Candidate>(compareArrivals, isUndecided)
-  readonly #timers = new SortedQueue<Candidate>(compareArrivals, isUndecided)
-  readonly #ended = new SortedQueue<Candidate>(compareArrivals, isUndecided)
+  /** The events that can be recorded next, by their source. */
+  readonly #signals = new SortedQueue<Candidate>(compareArrivals, isAwaitedAndUnrecorded)
+  readonly #timers = new SortedQueue<Candidate>(compareArrivals, isAwaitedAndUnrecorded)
+  readonly #endedCalls = new SortedQueue<Candidate>(compareArrivals, isAwaitedAndUnrecorded)
 
   /** `onChange` reports that the driver may have work. `afterDrop` runs the tasks of a loop that has no driver. */
   constructor(marks: ReadonlyArray<Mark>, onChange: () => void, afterDrop: Scheduler.SchedulerDispatcher) {
@@ -211,8 +218,8 @@ export class EventLoop {
 
   /** Counts the uses of a name, from 1. */
   nextOrdinal(name: string): number {
-    const ordinal = (this.#ordinals.get(name) ?? 0) + 1
-    this.#ordinals.set(name, ordinal)
+    const ordinal = (this.#useCounts.get(name) ?? 0) + 1
+    this.#useCounts.set(name, ordinal)
     return ordinal
   }
 
@@ -230,7 +237,7 @@ export class EventLoop {
   /** Returns the key of the activity that has received an event in any run, or awaits it. */
   activityOf(key: string): string | undefined {
     const place = this.marks.noted.get(key)
-    return typeof place === "string" ? place : this.waits.get(unorderedSlot(key))?.within
+    return typeof place === "string" ? place : this.waits.get(unorderedWaitKey(key))?.within
   }
 
   /**
@@ -261,7 +268,7 @@ export class EventLoop {
         this.#ops += REPEAT_OPS
         return resume(Effect.void)
       }
-      const wait = this.waits.get(toSlot(key, source)) ?? this.#open(key, source)
+      const wait = this.waits.get(toWaitKey(key, source)) ?? this.#open(key, source)
       wait.waiters.add(resume)
       this.#onChange()
       return Effect.sync(() => {
@@ -294,7 +301,7 @@ export class EventLoop {
 
   /** Reports that a call has ended. */
   complete(wait: Wait, at: number): void {
-    this.#ended.add({ at, wait })
+    this.#endedCalls.add({ at, wait })
     this.#onChange()
   }
 
@@ -322,7 +329,7 @@ export class EventLoop {
   }
 
   get nextEnded(): Candidate | undefined {
-    return this.#ended.first
+    return this.#endedCalls.first
   }
 
   /** Returns the earliest awaited signal, or timer that is due by `dueBy`, that is not recorded. */
@@ -372,7 +379,7 @@ export class EventLoop {
 
   /** Returns the calls that have ended, and leaves them to the caller to record. */
   takeEnded(): ReadonlyArray<Candidate> {
-    return this.#ended.takeAll()
+    return this.#endedCalls.takeAll()
   }
 
   /** Delivers the next recorded event. Returns `false` if there is none, or if no fiber awaits it. */
@@ -394,7 +401,7 @@ export class EventLoop {
 
   /** Ends an unordered wait without an event. Returns `false` if it is not open. */
   release(key: string): boolean {
-    const wait = this.waits.get(unorderedSlot(key))
+    const wait = this.waits.get(unorderedWaitKey(key))
     if (wait === undefined) return false
     for (const resume of this.#close(wait)) resume(Effect.void)
     return true
@@ -426,7 +433,7 @@ export class EventLoop {
   rewind(hasDied: (key: string) => boolean): void {
     const events = [...this.#delivered.values()]
     const decided = events.findLastIndex((event) =>
-      this.#deciding.has(event) && event.index < this.#endedAfter && !hasDied(keyOfId(event.id))
+      this.#raceDeciders.has(event) && event.index < this.#endedAfter && !hasDied(keyOfId(event.id))
     )
     const isKept = ({ id, index }: RecordedEvent) => index <= this.#endedAfter && !hasDied(keyOfId(id))
     const discarded = Arr.dropWhile(events.slice(decided + 1), isKept)
@@ -473,14 +480,14 @@ export class EventLoop {
   }
 
   #waitsFor(key: string): ReadonlyArray<Wait> {
-    return [key, unorderedSlot(key)].flatMap((slot) => this.waits.get(slot) ?? [])
+    return [key, unorderedWaitKey(key)].flatMap((waitKey) => this.waits.get(waitKey) ?? [])
       .filter(({ wasCancelled }) => !wasCancelled)
   }
 
   #open(key: string, source: Source): Wait {
-    const slot = toSlot(key, source)
-    const generation = this.#generations.get(slot) ?? 0
-    const id = `${slot}${generation}`
+    const waitKey = toWaitKey(key, source)
+    const generation = this.#generations.get(waitKey) ?? 0
+    const id = `${waitKey}${generation}`
     const recorded = this.marks.pending.get(id)
     const wait: Wait = {
       ...source,
@@ -493,8 +500,8 @@ export class EventLoop {
       wasCancelled: this.marks.cancelled.has(id),
       openedAfter: this.#current.index
     }
-    this.waits.set(slot, wait)
-    this.counts[countOf(wait)]++
+    this.waits.set(waitKey, wait)
+    this.counts[counterNameOf(wait)]++
     this.marks.missing.delete(id)
     if (wait.wasCancelled) return wait
     if (wait.isOrdered && wait.kind !== "manual" && !wait.wasAwaited) this.#unmarked.add(wait)
@@ -513,10 +520,10 @@ export class EventLoop {
   #close(wait: Wait): ReadonlyArray<(effect: Effect.Effect<void>) => void> {
     const waiters = [...wait.waiters]
     wait.waiters.clear()
-    this.waits.delete(toSlot(wait.key, wait))
+    this.waits.delete(toWaitKey(wait.key, wait))
     this.unstarted.delete(wait)
     this.#unmarked.delete(wait)
-    this.counts[countOf(wait)]--
+    this.counts[counterNameOf(wait)]--
     return waiters
   }
 
@@ -526,7 +533,7 @@ export class EventLoop {
     const isCancellable = wait.isOrdered && wait.kind !== "manual" && !this.isDropped
     if (isCancellable) {
       this.#generations.set(wait.key, wait.generation + 1)
-      this.#deciding.add(this.#current)
+      this.#raceDeciders.add(this.#current)
     }
     if (wait.wasCancelled) return
     if (isCancellable && this.isCaughtUp) this.marks.add([wait.id, "cancelled"])

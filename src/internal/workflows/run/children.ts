@@ -1,14 +1,17 @@
 /**
- * Decides what the end of a workflow's execution does to its children. A failure or an interrupt interrupts them, because
- * a child could otherwise ship an order that its parent has refunded. A _link_ is the child's entry in the history of a
- * parent, and has a value once that parent has the child's result.
+ * Decides what the end of a workflow's execution does to its children, the executions that it has started or joined. A
+ * failure or an interrupt interrupts them, because a child could otherwise ship an order that its parent has refunded.
+ * But a child must go on if another parent needs it, or if it is itself part of a compensation.
+ *
+ * A parent's history has an entry for each child, its _link_. The link gets a `value` when the parent has the child's
+ * result. It is _released_ when the parent fails or is interrupted before that, and so no longer needs the child.
  *
  * Owner: the run of the parent, whose lease each transaction checks.
  *
- * 1. A parent interrupts only an execution that has an _owner_ (a parent that has started it), is not _protected_, and has
- *    no unfinished parent that still needs it.
- * 2. A child is protected when its owner succeeds, or when a compensation or a finalizer links it. The protection is a row
- *    of the child, so it outlives that parent.
+ * 1. A parent interrupts a child only if some parent has started it (its `owner`), it is not protected (2), and no
+ *    unfinished parent still needs it.
+ * 2. A child is _protected_ when its owner succeeds, or when a compensation or a finalizer links it. The protection is
+ *    a row of the child, so it outlives that parent.
  * 3. A parent marks its link as released in the transaction that reads the links of the other parents. Of several
  *    parents that fail, the last therefore interrupts the child, even while the others still compensate. A parent whose
  *    interrupt is only requested still needs the child, because the request may have come too late for its success.
@@ -57,7 +60,10 @@ const isNeededByOthers = Effect.fnUntraced(function*(tx: Attempt, parent: Layout
   return false
 })
 
-/** Interrupts a child if invariant 1 allows it. Returns the new link, or `undefined` if the child has ended. */
+/**
+ * Releases a link, and interrupts the child if invariant 1 allows it. Returns the new link, or `undefined` if the child
+ * has ended.
+ */
 const release = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, child: Layout.Address) {
   const [state, link, protection] = yield* allReads([
     Layout.readState(tx, child),
@@ -71,11 +77,11 @@ const release = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address,
   return Layout.writeEntry(tx, Layout.keyOf(tx, parent, "history", pathOf(child)), { ...link, released })
 })
 
-const isOpen = ({ released, value }: Layout.Entry): boolean => value === undefined && released === undefined
+const isUnresolved = ({ released, value }: Layout.Entry): boolean => value === undefined && released === undefined
 
 /** Interrupts the children that the history names, one page per transaction. */
 export const interruptChildren = Effect.fnUntraced(function*(run: Run) {
-  for (const page of Arr.chunksOf(listChildren(run, isOpen), PAGE_ROWS)) {
+  for (const page of Arr.chunksOf(listChildren(run, isUnresolved), PAGE_ROWS)) {
     const write = (tx: Attempt) => allReads(page.map((child) => release(tx, run.address, child)))
     const links = yield* run.lease.commit(() => Effect.void, write)
     for (const [child, link] of Arr.zip(page, links)) if (link !== undefined) run.history.remember(pathOf(child), link)
@@ -84,8 +90,8 @@ export const interruptChildren = Effect.fnUntraced(function*(run: Run) {
 
 /** Commits the events that have led to a failure, and then interrupts the children. Without children, it costs no commit. */
 export const interruptChildrenOfFailure = Effect.fnUntraced(function*(run: Run) {
-  // With `hasUnread`, the link of a child may be waiting for the next commit.
-  if (!run.history.hasUnread && listChildren(run, isOpen).length === 0) return
+  // With `hasUnread`, this run's copy of the history may lack a link until the next commit has read it.
+  if (!run.history.hasUnread && listChildren(run, isUnresolved).length === 0) return
   run.stageMarks()
   yield* run.history.flush(run.lease)
   yield* interruptChildren(run)
@@ -119,7 +125,10 @@ export const protectChildren = Effect.fnUntraced(function*(run: Run) {
 const awaitKeyOf = ({ id, workflow }: Layout.Address): string =>
   Layout.toEventKey(["value", `awaitChild/${workflow}/${id}#0`])
 
-/** Remembers that a child is awaited. A replay skips an activity that has ended, so that commits a note with its link. */
+/**
+ * Remembers that a child is awaited. Inside an activity (`call`), that must be stored, as a note in the commit of the
+ * link, because a replay skips an activity that has ended.
+ */
 export const noteAwaited = ({ call, run: { awaitedChildren, loop } }: Frame, child: Layout.Address): void => {
   if (call === undefined) awaitedChildren.add(awaitKeyOf(child))
   else {

@@ -1,17 +1,17 @@
 /**
- * Runs a remote client's subscription: it reads batches from a view or an event log, and gives them to a transport
- * (`transports.ts`). It bounds the memory that slow clients hold, through a `Share` of the process's budget of unsent
- * bytes, and the time for which an authorization counts.
+ * Streams a view of a server's state, or its event log, to a remote client. It reads one batch at a time, and gives it
+ * to the HTTP or RPC transport (`transports.ts`). It guards against two things:
  *
- * A _view_ is a value computed from the state of a server (a durable actor). A _group_ is the set of endpoints that
- * expose one server definition, and an `Exposure` has the options of one endpoint.
+ * - Clients that stop reading could fill the memory. Each subscription therefore has a `Share` of the process's budget
+ *   of unsent bytes. A batch is _written_ once the connection has it, and _sent_ once it has left the process.
+ * - A user who has lost access could go on receiving data. A stream therefore has a limited lifetime, and belongs to
+ *   one _access period_ of its server. For example, a handler removes a member and ends the server's subscriptions,
+ *   which starts a new period. That member's stream ends without the next batch, and a new request is authorized again.
  *
- * A server's _access period_ lasts until it ends its subscriptions or is deleted. For example, a handler removes a
- * member and ends the period. That member's stream ends without the next batch, and a new request is authorized again.
+ * Owner: the request's scope. A subscription counts towards `maxSubscriptions` and the budget until its last bytes have
+ * been sent.
  *
- * Owner: the request's scope. A subscription counts towards both limits until its last bytes have been sent.
- *
- * 1. A handler layer has at most `maxSubscriptions` open subscriptions per group.
+ * 1. A handler layer has at most `maxSubscriptions` open subscriptions per RPC or HTTP group.
  * 2. A stream ends normally with its access period, after its lifetime, at the signal of `shutdown.ts`, and when the
  *    handler layer closes. If the client has stopped reading, the end cannot be sent, and the client is disconnected a
  *    little later.
@@ -62,7 +62,7 @@ const MIN_LIFETIME = 0.8
 /** Default time for which a request waits for its first read. */
 const FIRST_READ_TIMEOUT = "5 seconds"
 
-/** A client that has read less between two attempts to evict it counts as stalled. */
+/** A client that has read less between two checks of its progress counts as stalled. */
 const MIN_PROGRESS_BYTES = 64_000
 
 /** What a transport adds to the JSON text of an element, in bytes. */
@@ -97,8 +97,8 @@ export type OpenReader = (target: ClientTarget) => Effect.Effect<Reader, unknown
 export type Subscription = Effect.Effect<Pull.Pull<NonEmptyReadonlyArray<Element>, unknown>, unknown, Scope.Scope>
 
 /**
- * An authorized request is handled twice: to read the access period, and then to stream (`admission.ts`). Both share
- * this.
+ * What the two passes of an authorized request share. The first pass only reads the access period. The second is
+ * authorized again and streams, so a user who lost access just before that read is refused (`admission.ts`).
  */
 export interface Admission {
   /** The request's scope, which outlives the first pass. */
@@ -126,22 +126,22 @@ export const toElement = (subject: string, schema: Schema.Top, value: unknown) =
 const sizeOf = ({ elements }: Batch): number =>
   elements.reduce((sum, { json = "" }) => sum + Buffer.byteLength(json) + ELEMENT_OVERHEAD_BYTES, 0)
 
-/** The part of a subscription that faces its client: its lifetime, its connection and its share of the budget. */
-class Outlet {
+/** The client's end of a subscription: its lifetime, its connection and its share of the budget. */
+class Subscriber {
   readonly ended = Latch.makeUnsafe(false)
   readonly share: Share
   readonly #fiber: Fiber.Fiber<unknown, unknown>
   readonly #connection: Connection | undefined
   readonly #cleanups: Array<() => void>
   /** The connection's write position when the transport received the last batch. It moves once the batch is written. */
-  #position: number | undefined
-  /** The progress of the connection at the last batch or the last attempt to evict it. */
+  #positionBeforeWrite: number | undefined
+  /** The bytes that the operating system had accepted at the last batch or the last check of progress. */
   #acceptedBytes = 0
 
   constructor(fiber: Fiber.Fiber<unknown, unknown>, maxBytes: number, lifetimeMillis: number, freeSlot: () => void) {
     this.#fiber = fiber
     this.#connection = findConnection(fiber.context)
-    this.share = new Share(maxBytes, fiber.getRef(Clock.Clock), () => this.#evict())
+    this.share = new Share(maxBytes, fiber.getRef(Clock.Clock), () => this.#releaseOrDisconnect())
     this.#cleanups = [freeSlot, () => this.share.release()]
     this.#after(lifetimeMillis, () => this.end(END_GRACE_MILLIS))
     const stopListening = fiber.getRef(CurrentShutdown)?.listen(() => {
@@ -153,7 +153,7 @@ class Outlet {
 
   /** Records that the transport receives a batch. */
   beginWrite(): void {
-    this.#position = this.#connection?.position()
+    this.#positionBeforeWrite = this.#connection?.position()
     this.#acceptedBytes = this.#connection?.acceptedBytes() ?? 0
   }
 
@@ -174,7 +174,7 @@ class Outlet {
   /** Ends the stream. A client that has stopped reading cannot receive the end, and is disconnected after the grace. */
   end(graceMillis = SHUTDOWN_GRACE_MILLIS): void {
     if (this.ended.isOpen()) return
-    this.#after(graceMillis, () => this.#abort())
+    this.#after(graceMillis, () => this.#disconnect())
     this.ended.openUnsafe()
   }
 
@@ -188,7 +188,7 @@ class Outlet {
   }
 
   #isWritten(): boolean {
-    return this.#position !== this.#connection?.position()
+    return this.#positionBeforeWrite !== this.#connection?.position()
   }
 
   #isSent(): boolean {
@@ -201,15 +201,15 @@ class Outlet {
   }
 
   /** Called when others wait for the budget. Frees the share if the batch was sent, or disconnects a stalled client. */
-  #evict(): void {
+  #releaseOrDisconnect(): void {
     const before = this.#acceptedBytes
     this.#acceptedBytes = this.#connection?.acceptedBytes() ?? 0
     if (this.#isSent()) this.share.release()
-    else if (!this.#isWritten() || this.#acceptedBytes - before < MIN_PROGRESS_BYTES) this.#abort()
+    else if (!this.#isWritten() || this.#acceptedBytes - before < MIN_PROGRESS_BYTES) this.#disconnect()
   }
 
   /** Only closing the connection frees its buffers. A WebSocket without unsent bytes stays open for its other requests. */
-  #abort(): void {
+  #disconnect(): void {
     if (!this.#isSent()) this.#connection?.destroy()
     this.#fiber.interruptUnsafe()
     this.#dispose()
@@ -221,28 +221,29 @@ class Outlet {
 }
 
 /** Opens a subscription that counts towards `maxSubscriptions`, and that ends after its lifetime or at shutdown. */
-const acquireOutlet = ({ openSubscriptions }: Serving, { limits, server, tag }: Exposure) => {
+const acquireSubscriber = ({ openSubscriptions }: Serving, { limits, server, tag }: Exposure) => {
   const { maxSubscriptionBytes: maxBytes, maxSubscriptions: max, subscriptionLifetimeMillis: lifetimeMillis } = limits
   const open = getOrCreate(openSubscriptions, limits, () => new Set())
   const acquire = Effect.flatMap(Random.nextBetween(MIN_LIFETIME, 1), (fraction) =>
     Effect.withFiber((fiber) => {
       if (open.size === max) return Effect.fail(new TooManySubscriptions({ server, tag, limit: max }))
-      const outlet: Outlet = new Outlet(fiber, maxBytes, fraction * lifetimeMillis, () => open.delete(outlet))
-      open.add(outlet)
-      return Effect.succeed(outlet)
+      const subscriber: Subscriber = new Subscriber(fiber, maxBytes, fraction * lifetimeMillis, () =>
+        open.delete(subscriber))
+      open.add(subscriber)
+      return Effect.succeed(subscriber)
     }))
-  return Effect.acquireRelease(acquire, (outlet) => Effect.sync(() => outlet.close()))
+  return Effect.acquireRelease(acquire, (subscriber) => Effect.sync(() => subscriber.close()))
 }
 
 /** Returns the pull of a subscription. It uses no generator, whose variables would retain a batch. */
-const makePull = (outlet: Outlet, read: Effect.Effect<Batch, unknown>) => {
-  const { awaitSent, ended, share } = outlet
+const makePull = (subscriber: Subscriber, read: Effect.Effect<Batch, unknown>) => {
+  const { awaitSent, ended, share } = subscriber
   let isOver = false
   const deliver = ({ accept, changed = Effect.void, elements, isLast = false }: Batch): typeof next => {
     accept?.()
     isOver = isLast
     if (elements.length === 0) return isLast ? Cause.done() : Effect.andThen(changed, next)
-    outlet.beginWrite()
+    subscriber.beginWrite()
     return Effect.succeed(elements as NonEmptyReadonlyArray<Element>)
   }
   const readWithRoom = (reserved: number) =>
@@ -274,12 +275,13 @@ export const subscribe = (
   const sanitize = sanitizeFailure(exposure, incoming)
   const openReader = Effect.flatMap(openTarget(serving, exposure, incoming), open)
   const start = Effect.gen(function*() {
-    const outlet = yield* acquireOutlet(serving, exposure)
+    const subscriber = yield* acquireSubscriber(serving, exposure)
     const admission = yield* CurrentAdmission
     // An HTTP response is streamed after the middleware has returned, so the pull takes its services along.
     const services = yield* Effect.context()
     const pull = (read: Effect.Effect<Batch, unknown>) =>
-      makePull(outlet, Effect.catchCause(Effect.provideContext(read, services), sanitize))
+      makePull(subscriber, Effect.catchCause(Effect.provideContext(read, services), sanitize))
+    // The second pass continues with the reader of the first.
     // @effect-diagnostics-next-line returnEffectInGen:off
     if (admission?.read) return pull(admission.read)
     const reader = yield* admission ? Scope.provide(openReader, admission.scope) : openReader

@@ -1,11 +1,13 @@
 /**
- * The SQL that `transactWith` sends on the application's connection, or quotes in an error. It is separate from the
- * definitions of the functions (`stagedWrites.ts`) and of the trigger (`stagedCommit.ts`), because those import much of the
- * driver, which a program on another backend should not load. It runs under the application's `search_path`, so it
- * qualifies every name.
+ * SQL text for `transactWith`, which lets an application write to the store inside its own SQL transaction. Each use of
+ * it (a _call_) runs stored functions that put the writes in the table `staged_writes` (`stagedWrites.ts`). A trigger
+ * on that table applies them at the application's COMMIT (`stagedCommit.ts`).
+ *
+ * This text is separate from those definitions, because they import much of the driver, which a program on another
+ * backend should not load. It runs under the application's `search_path`, so it qualifies every name.
  */
 
-/** The number of parameters of each function that a call runs. */
+/** The number of parameters of each stored function. */
 const PARAMETER_COUNTS = { begin_call: 2, read_for_call: 4, stage_call: 9 }
 
 export type CallFunction = keyof typeof PARAMETER_COUNTS
@@ -17,6 +19,6 @@ export type CallFunction = keyof typeof PARAMETER_COUNTS
 export const callSql = (schema: string, name: CallFunction): string =>
   `${schema}.${name}(${Array.from({ length: PARAMETER_COUNTS[name] }, (_, i) => `$${i + 1}::varchar`).join(", ")})`
 
-/** Returns the statement that makes the trigger fire under every `session_replication_role`. */
-export const enableTriggerSql = (s: string): string =>
-  `ALTER TABLE ${s}.staged_writes ENABLE ALWAYS TRIGGER commit_staged_writes`
+/** Returns the statement that makes the trigger fire under every `session_replication_role`. An error quotes it. */
+export const enableTriggerSql = (schema: string): string =>
+  `ALTER TABLE ${schema}.staged_writes ENABLE ALWAYS TRIGGER commit_staged_writes`

@@ -1,14 +1,15 @@
 /**
- * Runs application code outside transactions: actions, locked handlers and the dead-letter handler. Each side effect
- * runs in its own fiber, so the server survives any behaviour of that code, and its handle can stop in bounded time.
+ * Runs application code outside transactions: actions, locked handlers and the dead-letter handler. Such code can hang
+ * or resist interruption, and stopping its server would then hang too. Each side effect therefore runs in its own
+ * fiber, for which the server waits only a bounded time once it has interrupted it.
  *
- * Owner: the caller of `runSideEffect`, which waits for the fiber. An abandoned fiber has no owner.
+ * Owner: the caller of `runSideEffect`, which waits for the fiber. A fiber that is left running has no owner.
  *
- * 1. A side effect runs until it completes, the handle's shutdown grace period expires, its timeout elapses, or
+ * 1. A side effect runs until it completes, the grace period of its stopping server expires, its timeout elapses, or
  *    `abandonWhen` completes.
  * 2. A side effect that has not completed by then is interrupted. The caller waits up to `INTERRUPT_TIMEOUT_MILLIS` for
- *    its finalizers, or not at all if `abandonWhen` caused the interruption. A fiber that is still running after that
- *    is abandoned, and its result is ignored.
+ *    its finalizers, or not at all if `abandonWhen` caused the interruption. A fiber that has not ended after that is
+ *    left running, and its result is ignored.
  * 3. On a host, a side effect that waits frees its server's slot of `concurrency`, so another server can run. It counts
  *    against `maxLocked` if it is a locked handler, and otherwise against `maxActions`.
  */
@@ -27,11 +28,11 @@ import type { Limit } from "./limit.ts"
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
-/** The reason why a side effect was interrupted. */
+/** The reason why a side effect was interrupted. `"abandoned"` means that `abandonWhen` has completed. */
 export type CancelReason = "graceExpired" | "timeout" | "abandoned"
 
 export interface SideEffectResult<A, E> {
-  /** `undefined` if the fiber was abandoned before it ended. */
+  /** `undefined` if the fiber was left running. */
   readonly exit: Exit.Exit<A, E> | undefined
   readonly cancelReason: CancelReason | undefined
 }
@@ -60,6 +61,8 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
   { limit, monitor, blocksQueue = false, isAtMostOnce = false, timeoutMillis = Infinity, abandonWhen }:
     SideEffectOptions
 ): Effect.fn.Return<SideEffectResult<A, E>> {
+  // `CurrentExecution` tells the calls of the side effect for which server they run, and whether its queue waits for
+  // them.
   const parent = yield* CurrentExecution
   const execution: ServerExecution = {
     server,
@@ -78,15 +81,16 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     finish()
     return { exit, cancelReason: undefined }
   }
+  // The side effect has to wait, so free the server's slot (3).
   parent?.onWait?.()
-  const contenders: Array<Effect.Effect<CancelReason | undefined>> = [
+  const endings: Array<Effect.Effect<CancelReason | undefined>> = [
     Effect.as(Fiber.await(fiber), undefined),
     Effect.as(Deferred.await(server.graceExpired), "graceExpired")
   ]
-  if (timeoutMillis < Infinity) contenders.push(Effect.as(Effect.sleep(timeoutMillis), "timeout"))
-  if (abandonWhen !== undefined) contenders.push(Effect.as(abandonWhen, "abandoned"))
-  if (monitor !== undefined) contenders.push(monitor)
-  const cancelReason = yield* Effect.raceAllFirst(contenders)
+  if (timeoutMillis < Infinity) endings.push(Effect.as(Effect.sleep(timeoutMillis), "timeout"))
+  if (abandonWhen !== undefined) endings.push(Effect.as(abandonWhen, "abandoned"))
+  if (monitor !== undefined) endings.push(monitor)
+  const cancelReason = yield* Effect.raceAllFirst(endings)
   if (cancelReason !== undefined) {
     fiber.interruptUnsafe()
     if (cancelReason !== "abandoned") yield* completesWithin(Fiber.await(fiber), INTERRUPT_TIMEOUT_MILLIS)

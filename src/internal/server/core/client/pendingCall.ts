@@ -110,7 +110,7 @@ const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<u
   }
   const onTimeout = () => {
     // Invariant 3.
-    if (gate.hasClosedBehind(context)) {
+    if (gate.isClosedDuringWork(context)) {
       waitForOpenGate = Effect.runForkWith(context)(gate.whenOpen(Effect.sync(() => startTimer(timeoutMillis))))
       return
     }

@@ -1,9 +1,8 @@
 /**
- * The changes in the store that end a restart delay early (`supervisor.ts`): the message that failed has left the queue,
- * or an operator has asked for a retry (`../../api/messageAdmin.ts`).
- *
- * After a crash, a consumer waits before it retries the message. Without these checks, an operator could remove a
- * poison message, and the messages behind it would still wait for the rest of that delay.
+ * After a handler has crashed, its consumer waits before it retries the message (`supervisor.ts`). These checks end
+ * that delay early if the message has left the queue, or if an operator has asked for a retry
+ * (`../../api/messageAdmin.ts`). Without them, an operator could remove a poison message, and the messages behind it
+ * would still wait for the rest of the delay.
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -13,9 +12,12 @@ import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 
+/** Returns why the delay should end now, or `undefined` if it should go on. */
 type Check = (tx: Attempt) => Effect.Effect<"removed" | "retried" | undefined>
 
-/** `begin` runs before the delay, and `check` whenever `key` changes. */
+/**
+ * How to notice that a delay can end: `begin` runs before the delay, and `check` whenever the watched `key` changes.
+ */
 export interface DelayEnd {
   readonly key: Uint8Array
   readonly begin: Check
@@ -23,8 +25,8 @@ export interface DelayEnd {
 }
 
 /**
- * The end of the delay for a message that stays in its place. An operator's retry increments the message's
- * `retryRequests`, so it shows as a difference from the value that the failed batch has read.
+ * For a message that has stayed in its place in the queue, so that its own key can be watched. An operator's retry
+ * increments its `retryRequests`, which then differs from the value that the failed batch has read.
  */
 export const endOfItemDelay = ({ keys: [key], retryRequests }: Queue.Item): DelayEnd => {
   const check: Check = (tx) =>
@@ -39,28 +41,29 @@ export const endOfItemDelay = ({ keys: [key], retryRequests }: Queue.Item): Dela
 const TAIL_ROWS = 64
 
 /**
- * The end of the delay for a message that returned from the lock to the queue, where other consumers can move it again.
- * It counts as removed once a message was dequeued and no failing message is under the lock or at the head of the queue.
- * `begin` stores the time of its next retry.
+ * For a message whose locked handler has failed, and that was put back at the end of the queue. Other consumers can
+ * move it again, so this watches the queue's count of dequeued messages (`keys.pop`). The message counts as removed
+ * once any message was dequeued, no locked handler holds one, and the first in the queue has not failed. `begin` also
+ * stores the time of its next retry.
  */
 export const endOfRequeuedDelay = (keys: ServerKeys, messageId: string, delayMillis: number): DelayEnd => {
-  let initialCount: number | undefined
-  const check = (tx: Attempt, isMissing = false): ReturnType<Check> =>
+  let initialDequeuedCount: number | undefined
+  const check = (tx: Attempt, hasLeftQueue = false): ReturnType<Check> =>
     Effect.map(
       allReads([Queue.count(tx, keys.pop), keys.countDetached(tx), Queue.peek(tx, keys, 1)]),
-      ([count, locked, [head]]) => {
+      ([dequeuedCount, lockedCount, [head]]) => {
         if (head?.retryRequests !== undefined) return "retried"
-        initialCount ??= count
-        const wasDequeued = count !== initialCount || isMissing
+        initialDequeuedCount ??= dequeuedCount
+        const wasDequeued = dequeuedCount !== initialDequeuedCount || hasLeftQueue
         const hasFailingHead = head !== undefined && isFailing(head)
-        return wasDequeued && locked === 0 && !hasFailingHead ? "removed" : undefined
+        return wasDequeued && lockedCount === 0 && !hasFailingHead ? "removed" : undefined
       }
     )
   const begin: Check = Effect.fnUntraced(function*(tx) {
     const tail = yield* Queue.peekLast(tx, keys, TAIL_ROWS)
     const item = tail.findLast(({ message }) => Envelopes.tryDecode(message)?.id === messageId)
-    const isMissing = item === undefined
-    const reason = yield* check(tx, isMissing)
+    const hasLeftQueue = item === undefined
+    const reason = yield* check(tx, hasLeftQueue)
     if (item !== undefined && reason === undefined) {
       const nextRetryMillis = tx.timeMillis + delayMillis
       yield* Queue.updateHeader(tx, item, ({ failure }) => ({ failure: failure && { ...failure, nextRetryMillis } }))

@@ -1,9 +1,10 @@
 /**
  * Answers a call in the transaction of its handler, so that the reply and the new state commit together.
  *
- * A queued call gets its reply only if it has a waiting marker, the stored key that says that its caller still waits. A
- * `direct` call has bypassed the queue and needs none, because its `MessageSource` passes the reply on. It gets one
- * here only if its reply comes later.
+ * A reply is stored only while the call has a _waiting marker_, the key that says that its caller still waits.
+ * Otherwise the store would collect replies that nobody reads. A queued call has had its marker since it was sent. A
+ * `direct` call has bypassed the queue and normally gets its reply in memory, so it needs a marker only if the reply
+ * comes later.
  */
 import * as Effect from "effect/Effect"
 import type { Caller } from "../../../queue/envelope.ts"
@@ -12,7 +13,10 @@ import { markDeferred, markDirectCallDeferred, markWaiting, replyIfWaiting } fro
 import type { HandlerResult } from "../handlers/invoke.ts"
 import type { Batch } from "./model.ts"
 
-/** Sends a call's reply, or records that its caller waits for a deferred reply or for the locked handler. */
+/**
+ * Sends a call's reply, or records that it comes later: from the locked handler if this handler has requested the lock
+ * (`locks`), and otherwise through `replyTo`. A direct call gets here only without a reply.
+ */
 export const sendOrDefer = (
   batch: Batch,
   message: Message,
@@ -26,6 +30,7 @@ export const sendOrDefer = (
     markWaiting(tx, keys, caller)
     return Effect.void
   }
+  // The marker stays as it is until the locked handler replies.
   if (locks) return Effect.void
   return reply === undefined ? markDeferred(tx, keys, caller) : sendReply(batch, message, caller, reply)
 }

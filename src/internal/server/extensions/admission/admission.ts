@@ -209,7 +209,7 @@ export const withAdmission = <A, E>(
       if (!isHeld && call.ticket !== undefined && waitedMillis <= maxWaitMillis) {
         return admission.patience.observe(send(call.ticket, timeoutMillis - waitedMillis), startMillis)
       }
-      if (isHeld || gate.hasClosedBehind(fiber.context)) {
+      if (isHeld || gate.isClosedDuringWork(fiber.context)) {
         setFinalizer(() => undefined)
         leave()
         const again = (remainingMillis: number) => withAdmission(target, message, remainingMillis, send, onStop)

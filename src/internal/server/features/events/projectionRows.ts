@@ -1,18 +1,20 @@
 /**
- * The stored state of a definition's projections. A projection consumes the events of all servers in commit order, and
- * stores its position. Each process can have a runner for it, and the one with the lease is active. Retention (the
- * deletion of old events) and kills use these rows too. Retention must keep the events that a projection has not
- * consumed. A kill must write a deletion, a record that the server is gone, for each receiver: a projection with
- * `onDelete`. A projection's signal is the key that its runners watch.
+ * The stored rows of a definition's projections. A projection consumes the events of all servers in commit order, and
+ * stores its position so that it can resume after a restart. Each process can have a _runner_ for it, and only the
+ * runner with the lease is active. Two other operations depend on these rows:
  *
- * Suppose that retention reads that every projection is past event 100, and an operator resets one to the start before
- * it commits. Retention must then conflict, or it would delete events that the projection still needs (2).
+ * - Retention, which deletes (trims) old events, must keep those that a projection has not consumed. Suppose that it
+ *   reads that every projection is past event 100, and an operator resets one to the start before it commits. Retention
+ *   must then conflict, or it would delete events that the projection still needs (2).
+ * - A kill of a server must tell each projection with `onDelete` (a _receiver_), or that projection would keep the
+ *   server's data. It therefore writes a _deletion_, which the receiver consumes in order with the events (4).
  *
  * 1. A projection is registered while it has a row.
- * 2. A position decreases only in a transaction that changes `ProjectionVersion`. Retention depends on the version and
- *    not on the rows, so it conflicts with a registration or a reset, but not with the progress of a projection.
- * 3. A removed projection keeps its signal. A running process can therefore tell a removal, which it must respect, from
- *    a registration that the store has lost.
+ * 2. A position decreases only in a transaction that changes the key `ProjectionVersion`. Retention has a read conflict
+ *    on that key and not on the rows, so it conflicts with a registration or a reset, but not with the progress of a
+ *    projection.
+ * 3. A removed projection keeps its _signal_, the key that its runners watch. A running process can therefore tell a
+ *    removal, which it must respect, from a registration that the store has lost.
  * 4. Each projection that receives deletions has its own record of each one. The transaction that moves the position
  *    past a record clears it, so all records follow the position, and no tuid is kept after its delivery. A kill has a
  *    read conflict on the receivers, so it neither misses one that registers nor writes for one that is removed.
@@ -163,7 +165,10 @@ export class ProjectionKeys {
     Projections.of(this.events).set(tx, [this.name], row)
   }
 
-  /** Stores a later position, and wakes retention, which may be waiting for it. */
+  /**
+   * Stores a later position, and wakes retention, which may be waiting for it. With `passesDeletions`, it also clears
+   * the deletions up to that position (4).
+   */
   advance(tx: Attempt, row: ProjectionRow, position: Position, passesDeletions: boolean): void {
     this.write(tx, { ...row, position, failure: null })
     if (passesDeletions) tx.clearRange(this.deletions, Bytes.keyAfter(positionKey(this.deletions, position)))

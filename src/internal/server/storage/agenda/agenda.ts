@@ -1,10 +1,13 @@
 /**
- * A server's agenda: its timers and its alarms (the times at which it next needs attention). This class hides its two
- * forms:
+ * A server's agenda stores its timers, and two times at which the server needs attention although no message arrives.
+ * At the _alarm_, a host checks its timers. At the _expiry alarm_, the stored record of a waiting caller can have
+ * expired.
  *
- * - *Packed*: everything is in one row (`row.ts`), so a call that uses it reads and writes few keys.
- * - *Split*: the row keeps only the alarms. Each timer has rows of its own (`storage/timers/storage.ts`), so that
- *   their writers do not conflict.
+ * One row for all this is cheap to read, but holds few timers, and its writers conflict. An agenda therefore has two
+ * forms, which this class hides:
+ *
+ * - *Packed*: everything is in one row (`row.ts`).
+ * - *Split*: the row keeps only the alarms. Each timer has rows of its own (`storage/timers/storage.ts`).
  *
  * A change of form must lose no timer. Suppose that A finds the agenda split and writes a timer's own rows, while B
  * packs the agenda and commits first. No reader would look for A's timer, so A must conflict (4).
@@ -127,8 +130,8 @@ export class Agenda {
   }
 
   /**
-   * Removes a hosted server from the alarm index and marks it as having work, so that a host runs it and checks its
-   * timers.
+   * Removes a hosted server from the alarm index and marks it as ready, so that a host runs it. `hasAlarmFired` stays
+   * set until the server has checked its timers and set the alarm again.
    */
   fireAlarm(): void {
     this.setAlarm(Infinity)

@@ -15,10 +15,10 @@
  *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message.
- * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm. Transactions that the
- *    application commits itself can keep setting those, and do not wait for the server's other writers. After
- *    `MAX_CONFLICTS`, firing therefore drops that conflict too, and sets the alarm to now, so that the host looks again
- *    for a timer that it may have missed.
+ * 5. In a split agenda, firing conflicts only with new timers that are due before the next alarm. The application's own
+ *    transactions can keep setting such timers, and firing would then never commit. After `MAX_CONFLICTS`, it therefore
+ *    drops that conflict too, and sets the alarm to now, so that the host looks again for a timer that it may have
+ *    missed.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -96,12 +96,13 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   const dueMillis = wasRescheduled || nextDueMillis === undefined
     ? yield* readFirstDue(tx, keys)
     : nextDueMillis
-  const isStarving = agenda.isSplit && processedCount > 0 && (tx.history?.conflicts ?? 0) >= MAX_CONFLICTS
-  if (agenda.isSplit && !isStarving) {
+  const keepsConflicting = agenda.isSplit && processedCount > 0 && (tx.history?.conflicts ?? 0) >= MAX_CONFLICTS
+  // Conflict with a transaction that sets an earlier timer than the one for which the alarm is set below (5).
+  if (agenda.isSplit && !keepsConflicting) {
     tx.addReadConflict(Timers.of(keys).bounds(Number.isFinite(dueMillis) ? { before: [dueMillis] } : {}))
     if (processedCount > 0 && dueMillis === Infinity) TimerCount.of(keys).clear(tx, [])
   }
-  const nextMillis = Math.min(dueMillis, isStarving ? tx.timeMillis : Infinity)
+  const nextMillis = Math.min(dueMillis, keepsConflicting ? tx.timeMillis : Infinity)
   if (server.definition.hosted) agenda.setAlarm(nextMillis)
   if (nextMillis === Infinity) yield* agenda.packIfUnused()
   for (const warning of warnings) yield* logWarning(`${server.name}: ${warning}`)
@@ -151,7 +152,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
       continue
     }
     const record = yield* agenda.findTimer(timer.id)
-    if (!isRecordOf(timer, record)) continue
+    if (!isStillPending(timer, record)) continue
     bytes += timer.message.length
     const occurrences = timer.recurrence && toOccurrences(timer.recurrence)
     if (timer.recurrence !== undefined && occurrences === undefined) {
@@ -192,20 +193,20 @@ const changeMessage = ({ message }: StoredTimer, change: (id: string | undefined
 }
 
 /**
- * Returns the message id of one firing. `setting` is the id that the message got when the timer was set. An interval
+ * Returns the message id of one firing. `baseId` is the id that the message got when the timer was set. An interval
  * timer uses the number of the firing and not its time, so that the ids stay the same if a restore from a backup makes
  * the handler set the timer again later.
  */
-const identifyOccurrence = (setting: string, { recurrence }: StoredTimer, due: number): string => {
-  if (recurrence === undefined) return setting
-  return deriveIdentity(setting, "due", "every" in recurrence ? (due - recurrence.start) / recurrence.every : due)
+const messageIdOfFiring = (baseId: string, { recurrence }: StoredTimer, due: number): string => {
+  if (recurrence === undefined) return baseId
+  return deriveIdentity(baseId, "due", "every" in recurrence ? (due - recurrence.start) / recurrence.every : due)
 }
 
 const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, due: number): void => {
   const source = { id: timer.id, due, generation: timer.generation, isDetached: false }
   const message = changeMessage(
     timer,
-    (setting) => ({ id: setting && identifyOccurrence(setting, timer, due), timer: source, millis: tx.timeMillis })
+    (baseId) => ({ id: baseId && messageIdOfFiring(baseId, timer, due), timer: source, millis: tx.timeMillis })
   )
   const item = Queue.push(tx, keys, message)
   if (timer.recurrence !== undefined) TimerMessages.track(tx, keys, timer.generation, item)
@@ -215,10 +216,13 @@ const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, 
  * Returns whether a timer is still the pending one for its id. Each setting of an id has a unique `generation`, and the
  * id's record has a `position` until the timer has fired for the last time.
  */
-const isRecordOf = (timer: StoredTimer, record: TimerIdRecord | undefined): record is TimerIdRecord =>
+const isStillPending = (timer: StoredTimer, record: TimerIdRecord | undefined): record is TimerIdRecord =>
   record?.position !== undefined && Tuple.equalsBytes(record.generation, timer.generation)
 
-/** Stores the next due time of a repeating timer. Its generation does not change. */
+/**
+ * Stores the next due time of a repeating timer. Its generation does not change. Timers with the same due time fire in
+ * the order of `version` and then of `index`, which tells apart the timers of one transaction.
+ */
 const reschedule = (agenda: Agenda, timer: StoredTimer, record: TimerIdRecord, due: number, index: number) =>
   Effect.map(agenda.tx.readVersion, (version) => agenda.putTimer({ ...timer, due, version, index }, record))
 
@@ -256,9 +260,9 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
     for (const { occurrences, timer } of yield* findSkewedTimers(tx, keys)) {
       const next = occurrences.next(now)
       const record = yield* agenda.findTimer(timer.id)
-      if (next === undefined || !isRecordOf(timer, record)) continue
+      if (next === undefined || !isStillPending(timer, record)) continue
       // The timer may fire again for times for which it has fired, and no two messages may have the same identity.
-      const message = changeMessage(timer, (setting) => ({ id: setting && deriveIdentity(setting, "rescheduled") }))
+      const message = changeMessage(timer, (baseId) => ({ id: baseId && deriveIdentity(baseId, "rescheduled") }))
       yield* reschedule(agenda, { ...timer, message }, record, next, MAX_TIMERS_PER_TRANSACTION + count)
       count++
       bytes += timer.message.length

@@ -1,17 +1,17 @@
 /**
- * Lets a transaction that _starves_, because it keeps losing conflicts, ask the writers in other processes to wait for
- * a moment (decision 49). It writes the request to the _backoff key_ of each _object_ (a server) that it uses.
+ * Keeps a slow transaction from losing every conflict (decision 49). Suppose that it reads a server and needs 100 ms to
+ * commit, while the server's busy host in another process commits every 10 ms. No attempt would ever succeed.
  *
- * It prevents this sequence: a transaction reads a server and needs 100 ms to commit, the server's busy host commits a
- * batch every 10 ms, and so every attempt of the transaction conflicts.
+ * Such a _starving_ transaction writes a request to the `backoff` key of each server that it uses. Writers in other
+ * processes find the request, and _back off_: they wait for its `millis`. The code calls a server an `object`.
  *
- * Owner: a _reservation_, the transaction's place among the writers in its own process, owns its `Requester`
- * (`reservation.ts`). The tenant layer's wait list of an object holds its `backoff`.
+ * Owner: each transaction has one `Requester` (`reservation.ts`). For each server, the process remembers until when it
+ * must let another process write first.
  *
- * 1. _Tickets_ decide who goes first. A transaction's ticket is the store's commit version when it first looks for a
- *    request after reaching the front in its own process. A transaction whose ticket is older than a request's ignores
- *    that request, and replaces it if it starves. All others _back off_: they wait for the request's `millis`.
- * 2. Every writer of an object reads the backoff key with a conflict, so a request also stops the attempts in flight.
+ * 1. If several transactions starve, the one that has waited longest goes first. Its `ticket` is the store's commit
+ *    version when it first looks for a request, once it has its turn in its own process. A transaction with an older
+ *    ticket than a request's ignores that request, and replaces it if it starves. All others back off.
+ * 2. Every writer of a server reads the backoff key with a conflict, so a request also stops the attempts in flight.
  * 3. A process backs off once for a request, from the time at which one of its transactions finds it. It does not back
  *    off for its own.
  * 4. A commit clears a request whose backoff has ended in its process. Until then, the requester does not renew it.
@@ -84,16 +84,18 @@ export interface Backoff {
   readonly endMillis: number
 }
 
-type Use = ObjectUse & { readonly list: { backoff: Backoff | undefined } }
+/** A server that the transaction uses. `list` is the line of its writers in this process, which share one backoff. */
+type ServerUse = ObjectUse & { readonly list: { backoff: Backoff | undefined } }
 
 /** The prefix of the ids of a tenant layer's requests. It is the id of the attempt that wrote its first request. */
-const getOwn = memoize((_services: Keyspace["services"]): { prefix?: string } => ({}))
+const getOwnIds = memoize((_services: Keyspace["services"]): { prefix?: string } => ({}))
 
 const isOwn = ({ keyspace }: Attempt, { id }: BackoffRequest): boolean => {
-  const { prefix } = getOwn(keyspace.services)
+  const { prefix } = getOwnIds(keyspace.services)
   return prefix !== undefined && id.startsWith(prefix)
 }
 
+/** Obeys the requests of other processes for one transaction, and writes that transaction's own request. */
 export class Requester {
   readonly #clock: Clock.Clock
   #ticket: bigint | undefined
@@ -108,8 +110,11 @@ export class Requester {
     this.#ticket = undefined
   }
 
-  /** Clears the requests whose backoffs have ended. Returns `false` if the transaction must back off for another. */
-  admit(tx: Attempt, uses: ReadonlyMap<string, Use>, requests: FoundRequests): boolean {
+  /**
+   * Returns whether an attempt may commit, which it may not if it must back off. It also clears this process's own
+   * requests, and those whose backoffs have ended.
+   */
+  admit(tx: Attempt, uses: ReadonlyMap<string, ServerUse>, requests: FoundRequests): boolean {
     if (requests === undefined && !this.#hasRequested) return true
     let mayCommit = true
     for (const [id, { isWritten, list, object }] of uses) {
@@ -118,7 +123,7 @@ export class Requester {
         // An attempt does not read the backoff key of an object that it only reads.
         if (!isWritten && this.#hasRequested) tx.clear(object.backoff)
       } else if (isOwn(tx, request) || this.#hasEnded(request, list.backoff)) tx.clear(object.backoff)
-      else mayCommit &&= this.#isOlderThan(request)
+      else mayCommit &&= this.#hasOlderTicketThan(request)
     }
     return mayCommit
   }
@@ -129,7 +134,7 @@ export class Requester {
    */
   backOff(
     runSeparately: RunSeparately,
-    uses: ReadonlyArray<Use>,
+    uses: ReadonlyArray<ServerUse>,
     neededMillis: () => number,
     onWait: (millis: number) => void
   ): Effect.Effect<void> {
@@ -149,29 +154,30 @@ export class Requester {
    * Reads the backoff keys, and writes a request if the transaction starves and need not wait for another. `isBlind`
    * reads without a conflict (invariant 5). Returns how long to wait, and whether it has written a request.
    */
-  #findOrRequest(tx: Attempt, uses: ReadonlyArray<Use>, neededMillis: number, isBlind: boolean) {
+  #findOrRequest(tx: Attempt, uses: ReadonlyArray<ServerUse>, neededMillis: number, isBlind: boolean) {
     return Effect.gen({ self: this }, function*() {
       const values = yield* allReads(uses.map(({ object }) => tx.get(object.backoff, isBlind ? "snapshot" : undefined)))
       // The reads have brought the version. Before them, it would cost PostgreSQL a query of its own.
       const version = yield* tx.readVersion
       const ticket = this.#ticket ??= version
       const nowMillis = monotonicMillis(this.#clock)
-      const free: Array<Use> = []
+      // The servers that have no request, or one that this transaction may replace.
+      const requestable: Array<ServerUse> = []
       let millis = 0
       for (const [index, use] of uses.entries()) {
         const found = decode(values[index])
-        if (found === undefined) free.push(use)
+        if (found === undefined) requestable.push(use)
         if (found === undefined || isOwn(tx, found)) continue
         if (use.list.backoff?.id !== found.id) use.list.backoff = { id: found.id, endMillis: nowMillis + found.millis }
-        if (this.#isOlderThan(found)) free.push(use)
+        if (this.#hasOlderTicketThan(found)) requestable.push(use)
         else millis = Math.max(millis, use.list.backoff.endMillis - nowMillis)
       }
-      if (millis > 0 || free.length === 0 || neededMillis === 0) return { millis, isOwn: false }
+      if (millis > 0 || requestable.length === 0 || neededMillis === 0) return { millis, isOwn: false }
       const attemptId = Bytes.toLatin1(tx.attemptId)
-      const id = (getOwn(tx.keyspace.services).prefix ??= attemptId) + attemptId
+      const id = (getOwnIds(tx.keyspace.services).prefix ??= attemptId) + attemptId
       const request = { id, ticket, millis: Math.min(MAX_BACKOFF_MILLIS, 2 * Math.ceil(neededMillis)) }
       this.#hasRequested = true
-      for (const { object } of free) tx.set(object.backoff, encode(request))
+      for (const { object } of requestable) tx.set(object.backoff, encode(request))
       // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
       return { millis: request.millis / 8, isOwn: true }
     })
@@ -184,7 +190,7 @@ export class Requester {
     return isManualClock(this.#clock) || backoff?.id === id && backoff.endMillis <= monotonicMillis(this.#clock)
   }
 
-  #isOlderThan({ ticket }: BackoffRequest): boolean {
+  #hasOlderTicketThan({ ticket }: BackoffRequest): boolean {
     return this.#ticket !== undefined && this.#ticket < ticket
   }
 }

@@ -1,18 +1,21 @@
 /**
- * Decides whether and when a transaction makes another attempt after one has failed.
+ * Decides whether and when a transaction makes another attempt after one has failed. Conflicts and short outages must
+ * not reach the application, but a transaction that cannot succeed must end. Its error must never suggest that nothing
+ * was written while a commit is _in doubt_, which means that its result is unknown, as after a lost connection.
  *
  * 1. A transaction gives up on an error that is not retryable, or when it has spent `RETRY_BUDGET_MILLIS` or
  *    `MAX_ATTEMPTS`. The option `maxAttempts` also ends it, unless a commit has had an unknown result.
  * 2. If it gives up after such a commit, it fails with that commit's error, even if a later attempt found the commit
  *    not applied. The commit can still arrive until a later attempt writes the _commit marker_, a key on which all
  *    attempts of the transaction conflict.
- * 3. An attempt is _deferred_ if it must wait for another writer of the same server (`reservation.ts`), or if the
- *    commit that it shares with other transactions as a `member` (`sharedCommit.ts`) refuses it or conflicts. Its own
- *    keys may not be the cause, so it counts neither for `maxAttempts` nor for `onRetry`. The wait for other writers
- *    does not spend `RETRY_BUDGET_MILLIS`, but the delay after a conflict does.
+ * 3. An attempt is _deferred_ if other transactions may be the cause of its failure, so it counts neither for
+ *    `maxAttempts` nor for `onRetry`. It had to let another writer of the same server go first (`NOT_GRANTED`,
+ *    `reservation.ts`), or it was a `member` of a commit that several transactions share (`sharedCommit.ts`), which
+ *    refused it or conflicted. The wait for other writers does not spend `RETRY_BUDGET_MILLIS`, but the delay after a
+ *    conflict does.
  * 4. An attempt can run out of time because the store or the process has stalled, or because it does too much. A
  *    transaction that does the same in each attempt (`hasFixedSize`) gives up once such attempts have wasted
- *    `MAX_LOST_OPERATIONS` reads and writes, so only a small one is retried for long.
+ *    `MAX_WASTED_OPERATIONS` reads and writes, so only a small one is retried for long.
  */
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
@@ -38,8 +41,11 @@ const MAX_ATTEMPTS = 0xffff
  * The reads and writes that timed-out attempts may waste (invariant 4). A whole import in one transaction reaches this
  * number in one attempt. A batch of the size that the guide recommends does not, and is retried after a stall.
  */
-const MAX_LOST_OPERATIONS = 10_000
+const MAX_WASTED_OPERATIONS = 10_000
 
+/**
+ * `RetryWhenGranted` waits for the transaction's turn among the writers of its servers, instead of for a fixed time.
+ */
 export type RetryDecision =
   | { readonly _tag: "GiveUp"; readonly error: BackendError }
   | { readonly _tag: "RetryAfter"; readonly delay: Effect.Effect<void> }
@@ -53,7 +59,7 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   const isDeferred = error === NOT_GRANTED || hasSharedConflict
   recordFailure(state, error)
 
-  if (state.lostOperations >= MAX_LOST_OPERATIONS) return giveUp(state, error)
+  if (state.wastedOperations >= MAX_WASTED_OPERATIONS) return giveUp(state, error)
   if (isDeferred) state.deferrals++
   else if (hasSpeculated && !error.isMaybeCommitted) {
     // The attempt has used a predicted value (`speculation.ts`). A wrong prediction must cause no visible error, so
@@ -79,15 +85,18 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   return { _tag: "RetryAfter", delay: backOff(state, error) }
 }
 
-/** The duration is checked too, because another transaction's range clear can cause `TransactionTooOld` at once. */
+/**
+ * Whether a transaction that does the same in each attempt has run out of time (invariant 4). The error alone does not
+ * show that, because another transaction's range clear can cause `TransactionTooOld` at once.
+ */
 const hasOutgrownTimeLimit = <A, E>(state: TransactionState<A, E>, error: BackendError): boolean =>
   state.options.hasFixedSize === true && error.reason._tag === "TransactionTooOld" &&
   attemptMillis(state) >= TRANSACTION_LIMIT_MILLIS
 
-const withAdvice = <A, E>({ lostOperations }: TransactionState<A, E>, error: BackendError): BackendError => {
-  if (lostOperations === 0 || error.reason._tag !== "TransactionTooOld") return error
+const withTimeLimitAdvice = <A, E>({ wastedOperations }: TransactionState<A, E>, error: BackendError): BackendError => {
+  if (wastedOperations === 0 || error.reason._tag !== "TransactionTooOld") return error
   const problem = `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms, and has written nothing`
-  const advice = lostOperations < MAX_LOST_OPERATIONS ? "Retry it if the store was slow, or make it shorter. " : ""
+  const advice = wastedOperations < MAX_WASTED_OPERATIONS ? "Retry it if the store was slow, or make it shorter. " : ""
   return backendError("TransactionTooOld", `${problem}. ${advice}${SPLIT_ADVICE}`, { cause: error })
 }
 
@@ -95,7 +104,7 @@ const recordFailure = <A, E>(state: TransactionState<A, E>, error: BackendError)
   state.hasFailed = true
   state.hasSpeculated = false
   state.member = undefined
-  if (hasOutgrownTimeLimit(state, error)) state.lostOperations += state.operations
+  if (hasOutgrownTimeLimit(state, error)) state.wastedOperations += state.operations
   state.operations = 0
   // A driver can also report a response that takes too long as a lost connection.
   if (error.reason._tag === "TransactionTooOld" || attemptMillis(state) > TRANSACTION_LIMIT_MILLIS) state.timeouts++
@@ -116,7 +125,7 @@ const needsRecovery = ({ recovery }: TransactionTarget, error: BackendError): bo
   return isFormatMismatch(error) && recovery.finalError === undefined
 }
 
-/** The delay of the next attempt is taken from the budget. */
+/** Counts a conflict. The reservation may delay the next attempt, and that time is taken from the budget. */
 const recordConflict = <A, E>(state: TransactionState<A, E>): void => {
   state.conflicts++
   state.spentMillis += state.reservation?.recordConflict(attemptMillis(state), attemptRandom(state)) ?? 0
@@ -130,7 +139,7 @@ const isExhausted = <A, E>(state: TransactionState<A, E>): boolean => {
 }
 
 const giveUp = <A, E>(state: TransactionState<A, E>, error: BackendError): RetryDecision => {
-  if (state.unknownCommitError === undefined) return { _tag: "GiveUp", error: withAdvice(state, error) }
+  if (state.unknownCommitError === undefined) return { _tag: "GiveUp", error: withTimeLimitAdvice(state, error) }
   state.target.recovery?.recordUnknown(state.attemptId)
   return { _tag: "GiveUp", error: state.unknownCommitError }
 }

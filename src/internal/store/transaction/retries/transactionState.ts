@@ -139,7 +139,7 @@ export class TransactionState<A, E> implements AttemptHistory {
   conflicts = 0
   timeouts = 0
   /** The reads and writes of the attempts that the time limit has ended. */
-  lostOperations = 0
+  wastedOperations = 0
   spentMillis = 0
   retained: Map<string, unknown> | undefined = undefined
   hasFailed = false
