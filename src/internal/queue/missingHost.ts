@@ -1,6 +1,7 @@
 /**
- * Warns of the casts and timers of a hosted definition that no process hosts. Their senders wait for nothing, so unlike a
- * caller they get no timeout that would tell them. `store/processes/missingRole.ts` runs the checks.
+ * Logs a warning if casts or timers wait for hosted servers, but no process hosts their definition, as when someone has
+ * forgotten `layerHost`. A call would time out, but the sender of a cast waits for nothing, so the mistake would go
+ * unnoticed. `store/processes/missingRole.ts` repeats the check in the background, and logs the warning.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -24,7 +25,11 @@ export const MESSAGES: HostWork = {
     Effect.map(ReadyMarkers.of(indexes).range(tx, { limit: 1, snapshot: true }), (rows) => rows[0] ? 0 : Infinity)
 }
 
-const look = Effect.fnUntraced(function*(
+/**
+ * Returns `"missing"` if work is due and has no host, `"settled"` if the checks can stop, and `"unfinished"` if they
+ * must go on. A number is the time in milliseconds until work without a host becomes due.
+ */
+const checkForHost = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
   work: HostWork,
@@ -32,19 +37,19 @@ const look = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Finding> {
   const remainingMillis = (yield* work.readDueMillis(tx, getIndexKeys(tx.prefix, name))) - tx.timeMillis
   if (remainingMillis === Infinity) return "settled"
-  // A killed host counts as alive for a while, so a backlog is looked at again.
+  // A killed host counts as alive for a while, so work that is due must be checked again.
   if (yield* hasHost) return remainingMillis > 0 ? "settled" : "unfinished"
   if (yield* isPausedIn(tx)) return "unfinished"
   return remainingMillis > 0 ? remainingMillis : "missing"
 })
 
-/** Arms the check of a hosted definition, unless this tenant layer is its host. */
+/** Starts checking that a definition's work has a host, unless this tenant layer is one. */
 export const expectHost = (keyspace: Keyspace, name: string, work: HostWork): void => {
   if (Context.get(keyspace.services, CurrentLocalHosts)?.has(name)) return
   expectRole(keyspace, `${work.noun} ${name}`, () => ({
     role: ["host", name],
     subject: `the ${work.noun} of the definition ${formatElement(name)}`,
     remedy: "Build its layerHost layer",
-    look: (tx, hasHost) => look(tx, name, work, hasHost)
+    look: (tx, hasHost) => checkForHost(tx, name, work, hasHost)
   }))
 }

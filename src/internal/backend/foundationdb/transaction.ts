@@ -2,10 +2,13 @@
  * Runs one transaction attempt (`DriverTransaction`) on FoundationDB's client. The library buffers its writes and
  * tracks its reads itself, so this module passes both to the client only at the commit.
  *
- * A _speculative read_ returns a value that the library has predicted, and is validated later. An _epoch_ is a period
- * without a detected restore. A _directory_ is a tenant's key prefix, and its _marker_ is the key with the format
- * version, which a migration changes first (a _fence_). Without the check of the marker, a transaction could begin, its
- * tenant be removed, and its commit leave keys that belong to no tenant.
+ * It also makes three checks that FoundationDB does not make:
+ *
+ * - The tenant must still exist in this format. Otherwise a commit that follows the tenant's removal would leave keys
+ *   that belong to no tenant. The key with the tenant's format version, its _format marker_, shows that (invariant 9).
+ * - The store must not have been restored from a backup since the attempt began (invariant 8).
+ * - To save a round trip, the library can predict a value instead of reading it. Such a _speculative read_ must turn
+ *   out to be right (invariants 6 and 7).
  *
  * Owner: one transaction attempt.
  *
@@ -23,11 +26,11 @@
  *    latest commit as its read version (`readVersionCache.ts`). Its speculative reads are then validated at a past
  *    version, and the keys may have changed since. The commit therefore adds a read conflict for every speculative
  *    read, even for a snapshot read.
- * 8. A transaction belongs to the epoch in which it began (`restoreDetector.ts`). If its commit is acknowledged in a later
- *    one, the result is unknown.
- * 9. A transaction cannot commit, even if it is read-only, unless its directory has the marker of this format. The marker is
- *    checked together with the first read (`markerCache.ts`), and a commit has a read conflict on it, so no commit follows
- *    the removal or the fence of its directory.
+ * 8. A transaction belongs to the epoch in which it began. Each detected restore starts a new epoch
+ *    (`restoreDetector.ts`). If the commit is acknowledged in a later one, the result is unknown.
+ * 9. A transaction cannot commit, even if it is read-only, unless its tenant has the marker of this format. The marker
+ *    is checked together with the first read (`markerCache.ts`), and a commit has a read conflict on it. So no commit
+ *    follows the tenant's removal, or the start of a migration, which changes the marker first.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -100,7 +103,7 @@ interface PendingWatch {
   readonly drop: () => void
 }
 
-const arm = (session: FoundationDbSession, loan: TransactionLoan, request: WatchRequest): PendingWatch => {
+const armWatch = (session: FoundationDbSession, loan: TransactionLoan, request: WatchRequest): PendingWatch => {
   let phase: "committing" | "armed" | "finished" = "committing"
   let deferredCallback: (() => void) | undefined
   const settle = (callback: () => void) => {
@@ -132,11 +135,13 @@ const arm = (session: FoundationDbSession, loan: TransactionLoan, request: Watch
 
 class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   readonly #session: FoundationDbSession
+  /** The client's native transaction, which is borrowed from a pool until `close`. */
   readonly #loan: TransactionLoan
   readonly #epoch: number
+  /** When the first real read began. */
   #startedMillis: number | undefined
-  /** The prefix of the directory, which is the key of its format marker. */
-  #marker: Uint8Array | undefined
+  /** The tenant's prefix, which is the key of its format marker. It is derived from the first key that is used. */
+  #formatMarkerKey: Uint8Array | undefined
   #speculativeReads: Map<string, SpeculativeRead> | undefined
   /** The validation of the speculative reads, once it has started. */
   #validation: Promise<unknown> | undefined
@@ -144,7 +149,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #isMarkerChecked = false
   #isUrgent = false
   /** Why the marker forbids a commit, if it does. */
-  #refusal: BackendError | undefined
+  #markerError: BackendError | undefined
   readonly #elapsedMillis = () => this.#startedMillis === undefined ? 0 : performance.now() - this.#startedMillis
 
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
@@ -175,7 +180,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    this.#marker ??= this.#session.markerOf(key)
+    this.#formatMarkerKey ??= this.#session.markerOf(key)
     const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
     if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
     return Effect.map(this.#read(() => this.#loan.snapshot.get(key)), (value) => value && toUint8Array(value))
@@ -186,20 +191,20 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     end: Uint8Array,
     options: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    this.#marker ??= this.#session.markerOf(begin)
+    this.#formatMarkerKey ??= this.#session.markerOf(begin)
     if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
     return this.#readRange(begin, end, options.limit, options.reverse ? "reverse" : "forward", 1, [])
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    this.#marker ??= this.#session.markerOf(firstKeyOf(request))
-    return Effect.flatMap(Effect.suspend(() => this.#confirm(request.mutations.length > 0)), (hasWrites) => {
+    this.#formatMarkerKey ??= this.#session.markerOf(firstKeyOf(request))
+    return Effect.flatMap(Effect.suspend(() => this.#failIfRestored(request.mutations.length > 0)), (hasWrites) => {
       const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
       const commit = () => {
-        if (this.#refusal !== undefined) return Effect.fail(this.#refusal)
+        if (this.#markerError !== undefined) return Effect.fail(this.#markerError)
         return hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
       }
-      const needsMarkerCheck = this.#marker !== undefined && !this.#isMarkerChecked
+      const needsMarkerCheck = this.#formatMarkerKey !== undefined && !this.#isMarkerChecked
       if (!needsMarkerCheck && this.#speculativeReads === undefined) return commit()
       // A read of nothing runs the checks that accompany every read.
       return Effect.flatMap(this.#read(() => Promise.resolve()), commit)
@@ -211,19 +216,19 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   /** Returns `value` only if the store is still in the epoch in which this transaction began. */
-  #confirm<A>(value: A): Effect.Effect<A, BackendError> {
+  #failIfRestored<A>(value: A): Effect.Effect<A, BackendError> {
     return this.#session.restoreDetector.confirm(this.#epoch, value)
   }
 
   #read<A>(operation: () => Promise<A>): Effect.Effect<A, BackendError> {
-    return Effect.flatMap(this.#validateAndRead(operation), (value) => this.#confirm(value))
+    return Effect.flatMap(this.#validateAndRead(operation), (value) => this.#failIfRestored(value))
   }
 
   #validateAndRead<A>(operation: () => Promise<A>): Effect.Effect<A, BackendError> {
     return Effect.suspend(() => {
       this.#startedMillis ??= performance.now()
       const validateAndRead = () => {
-        if (this.#marker !== undefined) this.#markerCheck ??= this.#checkMarker(this.#marker)
+        if (this.#formatMarkerKey !== undefined) this.#markerCheck ??= this.#checkMarker(this.#formatMarkerKey)
         this.#validation ??= allAfterSettled(
           Array.from(this.#speculativeReads?.values() ?? [], (read) => this.#validate(read))
         )
@@ -237,7 +242,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #checkMarker(marker: Uint8Array): Promise<void> {
     return this.#session.markerCache.check(this.#loan.snapshot, marker).then((refusal) => {
       this.#isMarkerChecked = true
-      this.#refusal = refusal
+      this.#markerError = refusal
     })
   }
 
@@ -321,7 +326,9 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       for (const { begin, end } of [...request.readConflicts, ...speculatedRanges]) {
         transaction.addReadConflictRange(begin, end)
       }
-      if (this.#marker !== undefined) transaction.addReadConflictRange(this.#marker, Bytes.keyAfter(this.#marker))
+      if (this.#formatMarkerKey !== undefined) {
+        transaction.addReadConflictRange(this.#formatMarkerKey, Bytes.keyAfter(this.#formatMarkerKey))
+      }
       for (const mutation of request.mutations) applyMutation(this.#session.fdb, transaction, mutation)
     } catch (cause) {
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))
@@ -362,7 +369,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   ): Effect.Effect<Uint8Array, BackendError> {
     const watches: Array<PendingWatch> = []
     try {
-      for (const watch of request.watches) watches.push(arm(this.#session, this.#loan, watch))
+      for (const watch of request.watches) watches.push(armWatch(this.#session, this.#loan, watch))
     } catch (cause) {
       for (const watch of watches) watch.drop()
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))

@@ -1,22 +1,20 @@
 /**
- * Decides when a queue of new requests serves its newest entries (decision 75). Under a lasting overload, the oldest
- * would each start just as its caller leaves. But overtaking multiplies their wait, so it must not begin while all
- * would be in time.
- *
- * A _pick_ is the queue's choice of its next entry. A caller _leaves_ when it stops waiting, as at a timeout. A queue
- * is _standing_ once its oldest entry has waited for `STANDING_MILLIS`.
+ * Decides whether a queue of requests serves its oldest or its newest entry next (decision 75). Under a lasting
+ * overload, serving in order would start each request just as its caller times out, so none would succeed. But serving
+ * the newest first makes the others wait much longer, so it must not begin while all would be in time. The evidence of
+ * an overload is therefore that callers leave, which means that they stop waiting.
  *
  * Owner: the queue.
  *
- * 1. A queue that is not standing is served in order.
- * 2. In a standing queue, each caller that leaves gives the newest two picks. The oldest wait longer for each such
- *    pick, so more picks would make more callers leave.
- * 3. Once the oldest entry has waited for ten seconds, the newest get all picks, because a caller can leave without
+ * 1. While the oldest entry has waited for at most `STANDING_MILLIS`, the queue is served in order.
+ * 2. Beyond that, two entries are served newest first for each caller that leaves. Each of them delays the oldest, so a
+ *    higher number would make more callers leave.
+ * 3. Once the oldest entry has waited for ten seconds, the newest always goes first, because a caller can leave without
  *    interrupting its request.
- * 4. Every 16th pick of the newest goes to the oldest entry instead, so none starves.
+ * 4. Every 16th time that the newest would go first, the oldest does instead, so none starves.
  */
 
-/** A queue is standing once its oldest entry has waited for this long. */
+/** If its oldest entry has waited for longer than this, a queue has a lasting backlog (it is _standing_). */
 export const STANDING_MILLIS = 500
 
 /**
@@ -25,26 +23,29 @@ export const STANDING_MILLIS = 500
  */
 const PRESUMED_GONE_MILLIS = 10_000
 
-const PICKS_PER_LEAVING = 2
+const OVERTAKES_PER_LEAVING = 2
 
-const ROUND_PICKS = 16
+/** The oldest entry is served once in each round (invariant 4). */
+const OVERTAKES_PER_ROUND = 16
 
 export class NewestFirst {
-  /** The picks that the newest still get for the callers that have left. */
-  #picks = 0
+  /** How many more entries are served newest first, because of the callers that have left. */
+  #overtakesLeft = 0
   #positionInRound = 0
 
   /** Records that the caller of a request that had to wait has left, before or after the request's start. */
   recordLeaving(): void {
-    this.#picks += PICKS_PER_LEAVING
+    this.#overtakesLeft += OVERTAKES_PER_LEAVING
   }
 
-  /** Counts one pick, and returns whether it serves the newest entry. `oldestMillis` is the wait of the oldest so far. */
+  /**
+   * Returns whether to serve the newest entry now. Call it once per entry served, with the oldest entry's wait so far.
+   */
   picksNewest(oldestMillis: number): boolean {
-    if (oldestMillis <= STANDING_MILLIS) this.#picks = 0
-    if (this.#picks > 0) this.#picks--
+    if (oldestMillis <= STANDING_MILLIS) this.#overtakesLeft = 0
+    if (this.#overtakesLeft > 0) this.#overtakesLeft--
     else if (oldestMillis <= PRESUMED_GONE_MILLIS) return false
-    this.#positionInRound = (this.#positionInRound + 1) % ROUND_PICKS
+    this.#positionInRound = (this.#positionInRound + 1) % OVERTAKES_PER_ROUND
     return this.#positionInRound !== 0
   }
 }

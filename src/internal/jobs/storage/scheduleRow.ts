@@ -14,13 +14,17 @@ import { JobType } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 
 /**
- * The progress of a cron expression that the schedule had before. During a rolling deploy, old processes still run it.
+ * The progress of a cron expression that a deploy has replaced. During a rolling deploy, old processes still run that
+ * expression, and must not lose or repeat its occurrences. The other fields mean the same as in `Schedules`.
  */
 const Displaced = Schema.Struct({
   identity: Schema.String,
   sinceMillis: Value.Time,
   watermarkMillis: Value.Time,
-  /** Once the row's heartbeat has reached this time, the expression no longer catches up if it returns. */
+  /**
+   * The expression counts as retired once the row's `heartbeatMillis` reaches this time. A process that runs it
+   * afterwards adds no jobs for the occurrences that it has missed.
+   */
   overdueMillis: Value.Time
 })
 
@@ -47,8 +51,9 @@ export const Schedules = Table.make(JobType, "cron", {
     requestedRuns: Schema.Array(Value.Time),
     /** The time in the id of the latest job, whether it is that of an occurrence or of a requested run. */
     lastJobMillis: Schema.UndefinedOr(Value.Time),
+    /** The schedule's earlier expressions, latest first. */
     displaced: Schema.UndefinedOr(Schema.Array(Displaced)),
-    /** The time at which the expression started or restarted. It has not handled the occurrences up to then. */
+    /** When the expression started or restarted. It has handled only the occurrences after this time. */
     sinceMillis: Value.Time,
     /** The times in the ids of the jobs that were requeued after their end, and may not have ended again. */
     requeuedJobs: Schema.Array(Value.Time),
@@ -58,7 +63,7 @@ export const Schedules = Table.make(JobType, "cron", {
     salt: Schema.String,
     /** The longest absence of all processes after which the schedule still catches up. */
     windowMillis: Schema.Finite,
-    /** The options of these names, from which tools know what the schedule will catch up. */
+    /** Copies of the options `missed` and `missedLimit`, so that tools know which missed occurrences will get a job. */
     missed: Schema.Literals(["latest", "skip", "all"]),
     missedLimit: Schema.Int
   }, { format: 1 }),

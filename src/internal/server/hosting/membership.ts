@@ -6,19 +6,20 @@
  * For example, host A freezes. B sees A's heartbeat stand still, deletes A's row and takes its servers. When A wakes,
  * it finds its row missing and writes it again. Otherwise both would keep running those servers, and keep conflicting.
  *
- * A layer here is one process's connection to the tenant (its tenant layer), with at most one host per definition. A
- * heartbeat is a stored sequence number that a live process keeps changing.
+ * The members are tenant layers, called _layers_ below. Each is one process's connection to the tenant, and has at most
+ * one host per definition. A process's layers on one backend share a heartbeat: a stored number that keeps changing.
  *
  * Owner: one instance per tenant layer. Its fiber runs in the layer's scope while the layer has hosts.
  *
- * 1. A layer with hosts has one row, with the id of its backend layer's heartbeat, the names and checksums of its
- *    definitions, and its timeout. Every transaction that writes or deletes a row also changes the membership version,
- *    which every layer watches. Nothing here is periodic.
+ * 1. A layer with hosts has one row, with the id of its heartbeat, the names and checksums of its definitions, and its
+ *    timeout. Every transaction that writes or deletes a row also changes the key `MembershipVersion`, which every
+ *    layer watches. Nothing here is periodic.
  * 2. A row counts only while its heartbeat is seen to change (`store/processes/backendHeartbeat.ts`). Once that has been silent
  *    for the timeout in the row, this layer ignores the row, and deletes it for the layers that watch other heartbeats.
  * 3. A layer that finds its own row missing writes it again, so a process that was frozen rejoins. Until then,
  *    the process registry shows it as failed.
- * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and other hosts take its servers.
+ * 4. If a layer that stops hosting cannot write that to the store, its heartbeat takes a new id. The row then expires,
+ *    and other hosts take its servers.
  * 5. A short-lived host ends before it has watched any heartbeat for a whole timeout. A layer's first transaction
  *    therefore deletes the rows of processes whose records in the process registry have expired by the wall clock.
  *    Later transactions do not, so hosts whose clocks disagree cannot keep deleting each other's rows.
@@ -194,19 +195,24 @@ export class Membership implements HeartbeatUser {
     )
   }
 
-  // --- HeartbeatUser ---
+  // --- HeartbeatUser: called by the shared heartbeat ---
 
+  /** The heartbeat has a new id, which this layer's row must name. */
   onNewId(): void {
     this.#loop?.wake()
   }
 
+  /** Another layer's heartbeat may have started or stopped. An expired row wakes the loop, which deletes it. */
   onPeersRead(): void {
     if (this.#peers === undefined) return
     this.#setPeers(this.#peers, { hasJoined: false })
     if ([...this.#peers?.values() ?? []].some((row) => this.#isExpired(row))) this.#loop?.wake()
   }
 
-  /** Returns all layers' heartbeats in circular order of id, from this layer on, for the choice of which to watch. */
+  /**
+   * Returns all layers' heartbeats in circular order of id, from this layer on. The shared heartbeat watches the next
+   * one in this ring, so that not every process has to watch every other.
+   */
   ring(): ReadonlyArray<Pick<Row, "heartbeat" | "timeoutMillis">> {
     if (this.#hosts.size === 0) return []
     const peers = [...this.#peers ?? []]
@@ -240,8 +246,9 @@ export class Membership implements HeartbeatUser {
       }
       const { hasJoined, hasWritten, own, peers, sequences } = result
       for (const [id, { heartbeat, timeoutMillis }] of [[this.#selfId, own] as const, ...peers]) {
-        const isNew = !hasJoined && this.#peers !== undefined && this.#peers.get(id)?.heartbeat !== heartbeat
-        this.#heartbeat.observe(heartbeat, timeoutMillis, isNew, sequences.get(heartbeat))
+        const hasJustRegistered = !hasJoined && this.#peers !== undefined &&
+          this.#peers.get(id)?.heartbeat !== heartbeat
+        this.#heartbeat.observe(heartbeat, timeoutMillis, hasJustRegistered, sequences.get(heartbeat))
       }
       this.#setPeers(peers, { hasJoined })
       // This layer's write of the version can overwrite a concurrent one, which its watch then misses.
@@ -278,7 +285,7 @@ export class Membership implements HeartbeatUser {
       const areGone = yield* allReads(this.#peers === undefined ? intact.map(({ key }) => isGone(tx, key[0])) : [])
       for (const [index, { key: [other], rawKey, value: row }] of intact.entries()) {
         const id = Bytes.toLatin1(other)
-        // A row that this layer has not seen before shows that its process has written since it fell silent.
+        // Only a row that this layer has seen before can expire. A new one proves that its process has just written.
         const hasFailed = this.#peers?.get(id)?.heartbeat === row.heartbeat && this.#isExpired(row)
         if (id === this.#selfId) stored = row
         else if (areGone[index] || hasFailed) {

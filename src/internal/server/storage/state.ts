@@ -40,6 +40,7 @@ export const withServerIdentity = <A, E, R>(server: AddressedServer, effect: Eff
 export const decodeHeader = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, StateError> =>
   Effect.fromResult(Result.mapError(Header.decode(bytes), (problem) => decodeError("Damaged", problem)))
 
+/** A state that is already encoded into its rows, but not yet written. */
 type Draft = StateCodec.Stored<unknown> & StateRows
 
 /** Marks a state that is still stored in an earlier schema version. */
@@ -80,7 +81,10 @@ export const decodeError = (reason: StateError["reason"], problem: string) =>
 /** Returns whether the small states of a definition are packed into their headers. */
 export const mayPack = memoize(({ hosted, state }: Definition): boolean => hosted && !isAnnotated(state))
 
-/** Whether the states of a definition that this process has lately seen had rows of their own. */
+/**
+ * Remembers whether a definition's recently seen states had rows of their own. If so, reading those rows together with
+ * the header saves a round trip.
+ */
 export const splitStates = new ReadHint()
 
 /** Returns whether a state of which this process knows nothing is likely enough to be split to prefetch its rows. */
@@ -90,6 +94,7 @@ export const isLikelySplit = (tx: Attempt, definition: Definition): boolean =>
 /** Maximum number of rows that are read before the header shows whether the state is needed, and how large it is. */
 const MAX_PREFETCHED_ROWS = 40
 
+/** The range to prefetch for a state that is probably split into rows. */
 export const firstStateRows = (keys: ServerKeys) => ({
   ...Tuple.range([], keys.state),
   limit: MAX_PREFETCHED_ROWS,
@@ -117,12 +122,15 @@ export const loadResumably = <A, E>(
 
 /**
  * Reads the state of an existing server, and migrates it in memory if it has an earlier schema version. Fails without
- * reading the state if its version is newer than the definition's latest. The read conflict on the header covers the state.
+ * reading the state if its version is newer than the definition's latest. It adds no read conflict, because the
+ * caller's conflict on the header covers the state. If `knownRows` are given, they replace the stored rows.
  *
- * For a `"write"`, the migrated value of a large state is also encoded, so that a retry need not repeat that work. For
- * a `"feed"`, the read of a subscription, decoding lets the event loop run. Other readers do not, because a commit in
- * the meantime could conflict with them. A `"check"` also returns the stored JSON. `knownRows` are decoded
- * in place of the stored rows.
+ * A `purpose` adds to that:
+ *
+ * - `"write"`: the migrated value of a large state is also encoded, so that a retry need not repeat that work.
+ * - `"feed"`, for a subscription: a large state is decoded in slices, between which the event loop runs. Other readers
+ *   do not pause, because a commit in the meantime could conflict with them.
+ * - `"check"`, for the deployment check: the result also has the stored JSON.
  */
 export const readState = (
   definition: Pick<Definition, "state" | "previousVersions">,
@@ -142,7 +150,7 @@ export const readState = (
   const mayWrite = purpose === "write"
   const isLarge = stateSize >= CHUNK_BYTES
   const fromRows = purpose === "feed" && isLarge ? codec.fromRowsInSlices : codec.fromRows
-  const toLatest = (decoded: ReturnType<typeof fromRows>, toDraft?: (value: unknown) => Draft | undefined) =>
+  const migrateToLatest = (decoded: ReturnType<typeof fromRows>, toDraft?: (value: unknown) => Draft | undefined) =>
     Effect.flatMapEager(
       decoded,
       (stored) => {
@@ -155,23 +163,27 @@ export const readState = (
         return Effect.succeed({ state: value, stored: new OutdatedState(draft, stored.size) })
       }
     )
-  const withJson = (read: ReturnType<typeof toLatest>, rows: () => ReadonlyArray<KeyValue>) =>
+  const withJson = (read: ReturnType<typeof migrateToLatest>, rows: () => ReadonlyArray<KeyValue>) =>
     purpose === "check"
       ? Effect.map(read, (result) => ({ ...result, json: toJson(parseRows(rows(), keys.state), []) }))
       : read
   const decode = (rows: ReadonlyArray<KeyValue>, toDraft?: (value: unknown) => Draft | undefined) =>
-    withJson(Effect.mapEager(toLatest(fromRows(keys.state, rows), toDraft), (read) => ({ ...read, rows })), () => rows)
+    withJson(
+      Effect.mapEager(migrateToLatest(fromRows(keys.state, rows), toDraft), (read) => ({ ...read, rows })),
+      () => rows
+    )
   return withAttempt((tx) => {
     if (knownRows !== undefined) return decode(knownRows)
     if (purpose !== "feed") splitStates.record(tx, definition, packedState === undefined ? "needed" : "unneeded")
     if (packedState !== undefined) {
-      return withJson(toLatest(codec.fromPacked(packedState)), () => unpackState(packedState, keys.state))
+      return withJson(migrateToLatest(codec.fromPacked(packedState)), () => unpackState(packedState, keys.state))
     }
     if (stateSize < Math.max(CHUNK_BYTES, tx.pageSize(RESUMABLE_BYTES))) {
       const { begin, end } = Tuple.range([], keys.state)
       return Effect.flatMap(tx.getRange(begin, end, { snapshot: true }), (rows) => decode(rows))
     }
     const toDraft = (value: unknown) => mayWrite ? StateCodec.make(state).draft(tx, keys.state, value) : undefined
+    // A retry reuses the work of an earlier attempt only if all of these are the same.
     const identity = [state, previousVersions, mayWrite, purpose === "check"]
     return loadResumably(tx, keys, header, { identity, decode: (rows) => decode(rows, toDraft) })
   })

@@ -1,13 +1,15 @@
 /**
- * The gauge of how late the removal of expired data is. It is read from the store and not reported by the cleaners, so
- * it also rises if a cleaner is stuck or no process runs one.
+ * A metric of how long expired data, such as old jobs and events, has been waiting for its deletion. It is sampled from
+ * the store and not reported by the loops that delete (the cleaners), so it also rises if a cleaner is stuck or no
+ * process runs one.
  *
  * Owner: the tenant layer, which runs one fiber for each `RemovalSource`.
  *
  * 1. A sample reads the oldest entry of each expiry index. Its cost grows with the number of definitions or job types,
  *    and not with what they store.
- * 2. A tenant is sampled only after a commit, or when data has become overdue since the last sample. Unless its removal
- *    is late, that is a poll, of which a process makes a limited number (`store/watches/pollGate.ts`).
+ * 2. Thousands of idle tenants must not keep the store busy. A tenant is therefore sampled only after a commit, or when
+ *    data has become overdue since the last sample. A process with many tenants also skips some intervals
+ *    (`store/watches/pollGate.ts`), except for a tenant whose removal is already late.
  * 3. A paused tenant keeps its data on purpose, and counts as 0.
  */
 import * as Clock from "effect/Clock"
@@ -33,6 +35,7 @@ export const REMOVAL_DELAY_MILLIS = 60_000
 
 const INTERVAL_MILLIS = 60_000
 
+/** Number of definitions or job types that one transaction reads. */
 const OWNERS_PER_SAMPLE = 20
 
 export type ExpiringData = "idempotencyKeys" | "events" | "finishedJobs" | "deadJobs" | "executions"
@@ -45,6 +48,7 @@ export interface NextRemoval {
   readonly dueMillis: number
 }
 
+/** How a feature, such as jobs, reports the kinds of data that it must remove. */
 export interface RemovalSource {
   readonly data: ReadonlyArray<ExpiringData>
   /** Reads the next removals of up to `limit` owners. */
@@ -83,21 +87,22 @@ const start = Effect.fnUntraced(function*(tenant: TenantRuntime, source: Removal
     })
   const reset = Effect.sync(() => report([]))
   yield* Effect.acquireRelease(reset, () => reset)
-  const gate = new PollGate(tenant)
-  let sampled = { isLate: false, nextMillis: -Infinity }
+  const pollGate = new PollGate(tenant)
+  let lastSample = { isLate: false, nextExpiryMillis: -Infinity }
   const sample = Effect.gen(function*() {
+    // Data that had expired by this time is overdue.
     const cutoffMillis = storeTimeMillis(backend, yield* Clock.Clock) - REMOVAL_DELAY_MILLIS
     // If the backend cannot tell whether the tenant has changed, an idle layer leaves the samples to the writers.
-    const hasChanged = gate.hasKnownChange || (sampled.isLate && gate.hasChanged)
-    if (!hasChanged && sampled.nextMillis > cutoffMillis) return
-    if (!sampled.isLate && !gate.tick(INTERVAL_MILLIS)) return
-    gate.mark()
-    // A sample that fails is thereby repeated.
-    sampled = { ...sampled, nextMillis: -Infinity }
+    const hasChanged = pollGate.hasKnownChange || (lastSample.isLate && pollGate.hasChanged)
+    if (!hasChanged && lastSample.nextExpiryMillis > cutoffMillis) return
+    if (!lastSample.isLate && !pollGate.tick(INTERVAL_MILLIS)) return
+    pollGate.mark()
+    // If the read below fails, this time makes the sample due again.
+    lastSample = { ...lastSample, nextExpiryMillis: -Infinity }
     const all = yield* readRemovals(tenant, source)
     const late = all.filter(({ dueMillis }) => dueMillis <= cutoffMillis)
-    const nextMillis = earliest(all.filter(({ dueMillis }) => dueMillis > cutoffMillis))
-    sampled = { ...sampled, isLate: late.length > 0, nextMillis }
+    const nextExpiryMillis = earliest(all.filter(({ dueMillis }) => dueMillis > cutoffMillis))
+    lastSample = { ...lastSample, isLate: late.length > 0, nextExpiryMillis }
     report(late.filter(({ isPaused }) => !isPaused))
   })
   // The loops that do the work already log the failures of the store.

@@ -1,6 +1,7 @@
 /**
- * The part of `Deployment.check` that tests whether new code decodes the stored states and messages of servers (durable
- * actors, each addressed by a _tuid_), and computes the same index entries. `dryRun` holds the new code.
+ * The part of `Deployment.check` for servers. It finds, before a deploy, the stored states and messages that the new
+ * code cannot decode, which would block their servers. It also finds indexes whose keys would change. The new code's
+ * layer has been built without starting anything, and has registered its definitions in `check.dryRun`.
  *
  * Each transaction takes a page from the list of a definition's servers, and checks their states. It then searches the
  * keys of those servers, and the keys between them, for messages. It skips their histories and idempotency records,
@@ -127,10 +128,10 @@ const readAhead = Effect.fnUntraced(function*(tx: Attempt, servers: ReadonlyArra
 /** How the servers of a definition are checked. */
 interface Inspector {
   /** Returns how many of the first servers fit in one page. */
-  readonly fit: (tx: Attempt, servers: ReadonlyArray<ServerKeys>) => Effect.Effect<number>
-  readonly states: (tx: Attempt, servers: ReadonlyArray<ServerKeys>) => ReturnType<typeof checkStates>
+  readonly countFitting: (tx: Attempt, servers: ReadonlyArray<ServerKeys>) => Effect.Effect<number>
+  readonly checkStates: (tx: Attempt, servers: ReadonlyArray<ServerKeys>) => ReturnType<typeof checkStates>
   /** Returns the ranges of a listed server that are not searched for messages, in key order. */
-  readonly skipped: (keys: ServerKeys) => ReadonlyArray<Tuple.KeyRange>
+  readonly skippedRanges: (keys: ServerKeys) => ReadonlyArray<Tuple.KeyRange>
   readonly message: InspectMessage
 }
 
@@ -138,31 +139,31 @@ const makeInspector = ({ dryRun }: Check, name: string): Inspector => {
   const registered = RegisteredBehaviours.get(dryRun, name)
   // Whether the new code has a component that handles this definition's queued messages and timers.
   const isConsumed = registered.some(({ consumes }) => consumes)
-  const unserved = ({ tuid }: { readonly tuid: Tuple.Tuple }) =>
+  const reportIfNoConsumer = ({ tuid }: { readonly tuid: Tuple.Tuple }) =>
     isConsumed ? [] : [missingCode(name, "host or started server of this definition", formatTuid(tuid))]
   const behaviour = registered[0]?.behaviour
   if (behaviour === undefined) {
     return {
-      fit: (_, servers) => Effect.succeed(servers.length),
-      states: (_, servers) => Effect.succeed(servers.flatMap(unserved)),
-      skipped: (keys) => [Ranges.subtree(keys.prefix)],
-      message: unserved
+      countFitting: (_, servers) => Effect.succeed(servers.length),
+      checkStates: (_, servers) => Effect.succeed(servers.flatMap(reportIfNoConsumer)),
+      skippedRanges: (keys) => [Ranges.subtree(keys.prefix)],
+      message: reportIfNoConsumer
     }
   }
   // The new code replaces the states of these servers without reading them, so they need not decode.
-  const reset = new Set(registered.map(({ resets }) => resets))
+  const resetServers = new Set(registered.map(({ resets }) => resets))
   return {
-    fit: (tx, servers) => countFitting(tx, behaviour.definition, servers),
-    states: (tx, servers) =>
+    countFitting: (tx, servers) => countFitting(tx, behaviour.definition, servers),
+    checkStates: (tx, servers) =>
       Effect.map(
-        checkStates(tx, behaviour.definition, servers.filter((keys) => !reset.has(keys.prefixString))),
-        (problems) => [...problems, ...servers.flatMap(unserved)]
+        checkStates(tx, behaviour.definition, servers.filter((keys) => !resetServers.has(keys.prefixString))),
+        (problems) => [...problems, ...servers.flatMap(reportIfNoConsumer)]
       ),
-    skipped: (keys) => [
+    skippedRanges: (keys) => [
       { begin: keys.header, end: keys.items },
       { begin: Ranges.endOf(LockedMessages.prefixOf(keys)), end: Timers.prefixOf(keys) }
     ],
-    message: isConsumed ? decodeMessage(behaviour) : unserved
+    message: isConsumed ? decodeMessage(behaviour) : reportIfNoConsumer
   }
 }
 
@@ -174,7 +175,7 @@ interface Position {
 
 const checkDefinition = (check: Check, name: string): Checking => {
   const inspector = makeInspector(check, name)
-  const checkRest = (begin: Uint8Array, end: Uint8Array) =>
+  const scanRemainingMessages = (begin: Uint8Array, end: Uint8Array) =>
     check.scan<Uint8Array>(
       "messages",
       (read, next) => read((tx, limit) => checkAtLeastOne(tx, { begin: next ?? begin, end }, limit, inspector.message))
@@ -185,25 +186,29 @@ const checkDefinition = (check: Check, name: string): Checking => {
     const rows = page.items.filter(Table.isIntact)
     const listed = rows.map(({ key }) => new ServerKeys(tx.prefix, key[0], { name, hosted: false }))
     yield* readAhead(tx, listed)
-    const servers = listed.slice(0, yield* inspector.fit(tx, listed))
+    const servers = listed.slice(0, yield* inspector.countFitting(tx, listed))
     const cursor = servers.length < listed.length ? list.cursorAfter(rows[servers.length - 1]!) : page.cursor
 
+    // Messages are searched in the gaps between the skipped ranges, which also finds those of servers that are not
+    // listed.
     const all = Ranges.descendants(ServersByName.prefix(tx.prefix, [name]))
     const ranges: Array<Tuple.KeyRange> = []
     let begin = position?.begin ?? all.begin
-    for (const skipped of servers.flatMap(inspector.skipped)) {
+    for (const skipped of servers.flatMap(inspector.skippedRanges)) {
       ranges.push({ begin, end: skipped.begin })
       begin = skipped.end
     }
     if (cursor === undefined) ranges.push({ begin, end: all.end })
 
-    const problems = yield* inspector.states(tx, servers)
+    const problems = yield* inspector.checkStates(tx, servers)
     const parts = yield* allReads(ranges.map((range) => checkMessages(tx, range, ROWS_PER_RANGE, inspector.message)))
     return {
       counts: { states: servers.length, messages: parts.reduce((sum, { counts }) => sum + counts.messages!, 0) },
       problems: [...problems, ...parts.flatMap((part) => part.problems)],
       next: cursor === undefined ? undefined : { cursor, begin },
-      rest: parts.flatMap(({ next }, index) => next === undefined ? [] : [checkRest(next, ranges[index]!.end)])
+      rest: parts.flatMap(({ next }, index) =>
+        next === undefined ? [] : [scanRemainingMessages(next, ranges[index]!.end)]
+      )
     }
   })
   return check.scan<Position>("states", (read, position) => read((tx, limit) => checkPage(tx, limit, position)))
@@ -225,8 +230,10 @@ const checkCatalog = (check: Check, name: string): Checking => {
 }
 
 /**
- * Warns of a version of the state or the events that no release has run yet. States are converted only when they are next
- * written, so old ones remain long after that release, and the manifest decides. Only hosts publish their version in it.
+ * Warns if the new code raises the schema version of the state or the events, because it then cannot be rolled back.
+ * The stored states cannot show the running version: they are migrated only when they are next written. It is therefore
+ * taken from the manifest, the stored description of the definition. For a state, a version that a host has recorded
+ * there (`published`) takes precedence.
  */
 const checkVersions = (check: Check, name: string): Checking => {
   const definition = RegisteredBehaviours.get(check.dryRun, name)[0]?.behaviour.definition

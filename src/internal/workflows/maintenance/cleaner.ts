@@ -1,12 +1,12 @@
 /**
- * Removes finished executions after their retention, and likewise signals whose execution never started. A workflow's
- * worker does that with `expiryOptions`. The sweeper here covers the workflows that have no worker. It needs no
- * definition, so a workflow that no process registers still expires.
+ * Removes finished executions after their retention, and likewise signals whose execution never started. The store
+ * would otherwise grow forever. A workflow's worker does that itself, with `expiryOptions`. `startCleaner` runs a loop
+ * for the workflows that have no worker. It needs no definition, so a workflow that no process registers still expires.
  *
  * Owner: the engine's scope.
  *
- * The stored retention of a workflow applies (`jobs/maintenance/retention.ts`). The engine's own applies only if no
- * process has ever registered the workflow.
+ * A process that registers a workflow stores its retention (`jobs/maintenance/retention.ts`), and the loop obeys that.
+ * The engine's default applies only if none is stored.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -41,17 +41,18 @@ const expire = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address
 ): Effect.fn.Return<"remove" | "keep" | "again"> {
-  const [state, { next, parents }] = yield* allReads([
+  const [state, { next: nextPage, parents }] = yield* allReads([
     withWarmUp(tx, readState(tx, address), () => neighbourKeys(tx, address)),
     readParents(tx, address)
   ])
   if (isUnfinished(state)) return "keep"
   const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, address)))
-  const ended = parents.filter((_, index) => !needsResult(states[index], state))
-  if (next !== undefined || ended.length < parents.length) {
-    // A shared child may never be without an unfinished parent, so the other links must not accumulate.
-    for (const { id, workflow } of ended) tx.clear(keyOf(tx, address, "parent", [workflow, id]))
-    return next !== undefined && ended.length > 0 ? "again" : "keep"
+  const released = parents.filter((_, index) => !needsResult(states[index], state))
+  if (nextPage !== undefined || released.length < parents.length) {
+    // Each parent has a row under the child. New parents can keep joining a child, so that it is never removed. The
+    // rows of the parents that no longer need it are therefore deleted now.
+    for (const { id, workflow } of released) tx.clear(keyOf(tx, address, "parent", [workflow, id]))
+    return nextPage !== undefined && released.length > 0 ? "again" : "keep"
   }
   clearRows(tx, address, state)
   return "remove"

@@ -1,7 +1,9 @@
 /**
- * Serves an event log. A client receives only the events that the application's function returns, and only what the
- * group's schema encodes. A function that throws or returns an invalid value, and an event that cannot be decoded, are
- * defects. They end the stream after the events before them, so the client skips nothing.
+ * Streams a server's event log to a remote client of the proxy. Stored events can contain private data, so a client
+ * receives only what the application's `EventMapper` returns, encoded with the schema of the exposed events.
+ *
+ * A mapper that throws or returns an invalid value, and an event that cannot be decoded, are defects. They end the
+ * stream after the events before them, so the client skips nothing.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -32,20 +34,25 @@ export const checkEventMapper = (subject: string, events: unknown): EventMapper<
 }
 
 /**
- * Reads an event log for a subscription. A batch that ends with hidden events ends with their cursor, because the cursor of
- * an earlier event expires with them. A stream from the end of the log begins with its cursor, so that it can be resumed.
+ * Opens the log for one subscription, and returns the function that reads its next batch. The log's position moves only
+ * when the subscription calls the batch's `accept`.
+ *
+ * A client resumes from the last cursor that it has received, so it sometimes gets a cursor without an event:
+ *
+ * - first, if it starts at the end of the log or asks for every cursor;
+ * - last in a batch that ends with hidden events, because an earlier cursor would expire with those events.
  */
 export const openEvents = (
   exposure: Exposure,
-  { cursor, cursors, from }: IncomingRequest,
+  { cursor, cursors: wantsEveryCursor, from }: IncomingRequest,
   mapEvent: EventMapper<unknown, unknown>
 ): OpenReader =>
   Effect.fnUntraced(function*(target) {
     const read = yield* makeEventReader(target, { cursor, from }, "proxy")
     const startsAtEnd = cursor === undefined && from === "end"
-    let needsCursor = cursors === true || startsAtEnd
+    let needsFirstCursor = wantsEveryCursor === true || startsAtEnd
     const acceptCursor = () => {
-      needsCursor = false
+      needsFirstCursor = false
     }
     const expose = (entry: EventEntry<unknown>) =>
       Effect.map(
@@ -55,18 +62,18 @@ export const openEvents = (
           cursor: entry.cursor
         })
       ) as Effect.Effect<Element>
-    return Effect.fnUntraced(function*(seen): Effect.fn.Return<Batch, unknown> {
+    return Effect.fnUntraced(function*(authorizedPeriod): Effect.fn.Return<Batch, unknown> {
       const { advance, changed, cursor, entries, period } = yield* Effect.catchTag(read, "UndecodableEvent", Effect.die)
-      // The server has ended its subscriptions or was deleted, so the client must be authorized again.
-      if (seen !== undefined && isPeriodOver(seen, period!)) return END
-      if (needsCursor) return { period, elements: [{ cursor: cursor() }], accept: acceptCursor }
-      const all: Array<Element> = []
+      // Since the client was authorized, the server was deleted or has ended its subscriptions (`accessPeriod.ts`).
+      if (authorizedPeriod !== undefined && isPeriodOver(authorizedPeriod, period!)) return END
+      if (needsFirstCursor) return { period, elements: [{ cursor: cursor() }], accept: acceptCursor }
+      const mapped: Array<Element> = []
       // The events before a failing one are sent first. The next read starts at that event, and fails.
-      yield* Effect.forEach(entries, (entry) => Effect.map(expose(entry), (element) => all.push(element))).pipe(
-        Effect.catchCauseIf(() => all.length > 0, () => Effect.void)
+      yield* Effect.forEach(entries, (entry) => Effect.map(expose(entry), (element) => mapped.push(element))).pipe(
+        Effect.catchCauseIf(() => mapped.length > 0, () => Effect.void)
       )
-      const elements = all.filter(({ json }, index) => json !== undefined || index === all.length - 1)
-      return { period, elements, accept: () => advance(all.length), changed }
+      const elements = mapped.filter(({ json }, index) => json !== undefined || index === mapped.length - 1)
+      return { period, elements, accept: () => advance(mapped.length), changed }
     })
   })
 

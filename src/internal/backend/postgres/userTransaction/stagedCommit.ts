@@ -9,25 +9,27 @@
  * Above READ COMMITTED, a transaction cannot update rows that are newer than its snapshot. It therefore commits its
  * writes as a row of `pending_commits` (a _pending commit_), which the partition's next commit applies.
  *
- * 1. The partition locks are acquired only during the COMMIT: all of them, in sorted order, before the first partition
- *    is committed.
+ * The trigger locks, validates, writes and notifies, in that order (invariants 1 to 4). Invariants 5 and 6 say when it
+ * runs. In the functions that build the SQL, `s` is the name of the store's schema.
+ *
+ * 1. The partition locks are acquired only during the COMMIT, so a long transaction blocks nobody. All of them are
+ *    acquired, in sorted order, before the first partition is committed.
  * 2. Under the lock, the trigger checks that every range that the transaction depends on has the contents that it read.
  *    The transaction could therefore have run entirely at this point, however long ago it began. Otherwise the trigger
  *    raises a serialization failure. A key of which only the existence matters (`store/transaction/reads/existence.ts`) may also
  *    have another value, if no pending commit writes to it.
  * 3. At READ COMMITTED the writes are applied. At the other isolation levels they become a pending commit
  *    (`pendingFunctions.ts`).
- * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
- *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks. If the commit may be visible before it is
- *    durable, the notification has no summary of the written keys. Listeners then poll, and the poll waits until it is
- *    durable. A full notification queue would fail the COMMIT, so the trigger does not notify if the queue is nearly
- *    full. The periodic check of the watches then finds the commit, and an exported snapshot prevents PREPARE
- *    TRANSACTION.
+ * 4. The trigger notifies the other processes inside the transaction, because no library code runs after the commit. If
+ *    the commit may be visible before it is durable, the notification has no summary of the written keys. Listeners
+ *    then poll, and the poll waits until it is durable. PREPARE TRANSACTION must fail, because it would keep the locks.
+ *    PostgreSQL refuses it after a notification, or after the export of a snapshot (see `MAX_QUEUE_USAGE`).
  * 5. The trigger fires for each row, under every `session_replication_role`. A run for a deleted row does nothing, which
  *    includes every run on a logical replica.
- * 6. Each call of `transactWith` stages one row. The trigger's run for the last of them inserts a final row, and the
- *    run for that row commits and deletes all rows. It follows the application's deferred constraints, which can wait
- *    for other transactions and so must not run under the locks.
+ * 6. The commit must follow the application's own deferred constraints, which can wait for other transactions and so
+ *    must not run under the locks. Each call of `transactWith` stages one row. The trigger's run for the last of them
+ *    only inserts a final row, whose run PostgreSQL queues behind those constraints. That run commits and deletes all
+ *    rows.
  */
 import { isRemovedFunction } from "../maintenance/removedPartitions.ts"
 import { pollSql } from "../notifications/listener.ts"
@@ -87,7 +89,11 @@ END $$`
 /** The `call` of the final row, whose trigger commits after the application's deferred constraints have run. */
 const FINAL_CALL = -1
 
-/** The used share of PostgreSQL's notification queue from which the trigger does not notify. */
+/**
+ * The used share of PostgreSQL's notification queue from which the trigger does not notify, because a full queue would
+ * fail the COMMIT. The periodic check of the watches then finds the commit, and the trigger exports a snapshot to
+ * prevent PREPARE TRANSACTION.
+ */
 const MAX_QUEUE_USAGE = 0.9
 
 /**
@@ -95,8 +101,8 @@ const MAX_QUEUE_USAGE = 0.9
  * `result[2]` the partition's previous version.
  */
 const triggerFunction = (s: string): string => {
-  const own = "r.ctid = ANY (row_ids)"
-  const ownInPartition = `${own} AND r.partition = h.partition`
+  const isOwnRow = "r.ctid = ANY (row_ids)"
+  const isOwnRowInPartition = `${isOwnRow} AND r.partition = h.partition`
   const currentDigest = `${s}.range_digest(h.partition, q.b, q.e, pending_keys)`
   const durableSummary = `CASE WHEN ${IS_DURABLE_WHEN_VISIBLE} THEN h.summary END`
   return `
@@ -127,15 +133,15 @@ BEGIN
   END IF;
   may_notify := pg_notification_queue_usage() < ${MAX_QUEUE_USAGE};
   IF NOT may_notify AND current_setting('max_prepared_transactions') <> '0' THEN PERFORM pg_export_snapshot(); END IF;
-  FOR h IN SELECT DISTINCT r.lock_id, r.incarnation FROM ${s}.staged_writes r WHERE ${own} ORDER BY r.lock_id LOOP
+  FOR h IN SELECT DISTINCT r.lock_id, r.incarnation FROM ${s}.staged_writes r WHERE ${isOwnRow} ORDER BY r.lock_id LOOP
     PERFORM pg_advisory_xact_lock(h.lock_id), ${s}.verify_incarnation(h.incarnation);
   END LOOP;
-  FOR h IN SELECT r.partition, r.lock_id, string_agg(r.summary, ',') summary FROM ${s}.staged_writes r WHERE ${own}
+  FOR h IN SELECT r.partition, r.lock_id, string_agg(r.summary, ',') summary FROM ${s}.staged_writes r WHERE ${isOwnRow}
     GROUP BY r.partition, r.lock_id LOOP
     IF ${s}.is_removed(h.partition) THEN
       RAISE EXCEPTION 'effect-dgen: the tenant was removed during this transaction' USING ERRCODE = '40001';
     END IF;
-    digests := ARRAY(SELECT DISTINCT unnest(r.reads) FROM ${s}.staged_writes r WHERE ${ownInPartition});
+    digests := ARRAY(SELECT DISTINCT unnest(r.reads) FROM ${s}.staged_writes r WHERE ${isOwnRowInPartition});
     IF sees_latest THEN
       pending_keys := ${pendingKeys(s, "h.partition")};
       is_unchanged := NOT EXISTS (SELECT FROM unnest(digests) q
@@ -148,7 +154,7 @@ BEGIN
       RAISE EXCEPTION 'effect-dgen: another transaction has changed a key that this transaction read. Retry it'
         USING ERRCODE = '40001';
     END IF;
-    mutations := ${s}.merge_writes(${collectWrites(s, `${s}.staged_writes`, ownInPartition, "r.call")});
+    mutations := ${s}.merge_writes(${collectWrites(s, `${s}.staged_writes`, isOwnRowInPartition, "r.call")});
     IF sees_latest THEN
       result := ${s}.apply_writes(NEW.incarnation, h.lock_id, h.partition, h.summary, mutations);
       PERFORM ${s}.notify_commit(ARRAY[h.lock_id], result[2:], result[1], ${durableSummary}) WHERE may_notify;

@@ -1,6 +1,7 @@
 /**
- * Counts the application code that a host runs outside transactions, to enforce `maxLocked` (locked handlers) or
- * `maxActions` (actions). A permit is one unit of that limit. A direct message is one that bypasses the queue.
+ * Enforces a host's option `maxLocked` or `maxActions`. Locked handlers and actions run outside transactions, and can
+ * take any time. Without a limit, a host with many servers would start more and more of them while a service is slow. A
+ * `Limit` counts the running actions, and the permits, each of which reserves room for work that is about to start.
  *
  * Unlike a `PermitPool`, this limit only wakes a waiter and does not hand it the permit. A woken server may wait long
  * for its next batch, or move to another host, and its unused permit would keep other servers out meanwhile.
@@ -9,10 +10,10 @@
  *
  * 1. A transaction takes a permit before it commits a lock, because many transactions run concurrently. The permit is
  *    released if the message did not lock, or when its lock ends.
- * 2. An action never waits for the limit, because its message is already committed. At `maxActions` the host starts no
- *    turns (batches of queued messages), and a direct message holds a permit from its handler until its actions have
- *    started.
- * 3. An action does not count while it waits for another message. That message may need a turn or a permit, so actions
+ * 2. An action never waits for the limit, because its message is already committed. At `maxActions` the host instead
+ *    starts no batch of queued messages. A message that bypasses the queue holds a permit from its handler until its
+ *    actions have started.
+ * 3. An action does not count while it waits for another message. That message may need a batch or a permit, so actions
  *    that reached the limit would otherwise wait for each other.
  * 4. Every `release` wakes the next waiter if a permit is free, even if it held no permit itself. A woken server does
  *    not use the free permit if its message no longer exists, and the other waiters would otherwise keep waiting.
@@ -35,7 +36,10 @@ export class Limit {
   #actions = 0
   #permits = 0
 
-  /** `onAvailable` is called when the count drops below `max` and no waiter takes the free permit. */
+  /**
+   * `onReached` reports that work has run into the limit, and can be called repeatedly. `onAvailable` is called when
+   * the count drops below `max` and no waiter takes the free permit.
+   */
   constructor(max: number, onReached: () => void, onAvailable?: () => void) {
     this.#max = max
     this.#onReached = onReached
@@ -47,8 +51,9 @@ export class Limit {
   }
 
   /**
-   * Counts one action. The returned function excludes the action from the count, and returns a function that includes
-   * it again. Exclusions can overlap, because an action can wait for several messages at once.
+   * Counts one action, and returns `exclude`. That function takes the action out of the count, while it waits for a
+   * message (invariant 3) or when it ends. It returns the function that undoes this. Exclusions can overlap, because an
+   * action can wait for several messages at once.
    */
   addAction(): () => () => void {
     let exclusions = 0

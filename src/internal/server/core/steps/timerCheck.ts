@@ -1,6 +1,7 @@
 /**
- * Decides when a batch fires its server's due timers. The check costs reads, so a busy consumer does not make it in every
- * batch.
+ * Decides when a batch of a server's consumer fires the server's due timers, which adds their messages to the queue.
+ * Looking for them costs reads, so a busy consumer does not look in every batch. It remembers when the next timer is
+ * due, and looks again at that time, or after a second in case another transaction has set an earlier one.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -31,7 +32,8 @@ export const checkTimers = (
   isBusy: boolean
 ): Effect.Effect<boolean> => {
   if (!server.runsOnHostOrGuest) return fireTimers(server, tx, consumer)
-  // A hosted server's alarm is the time at which its first timer is due. It was read with the queue.
+  // A hosted server stores an alarm: the time at which its first timer is due. It was read with the queue, so the
+  // timers themselves need no read if there is none, or if none is due and messages are waiting.
   return Effect.flatMapEager(readAlarmMillis(server, tx), (alarmMillis) => {
     const canPostpone = isBusy && alarmMillis > tx.timeMillis
     if (alarmMillis !== Infinity && !canPostpone) return fireTimers(server, tx, consumer)
@@ -42,6 +44,7 @@ export const checkTimers = (
 
 const fireTimers = Effect.fnUntraced(function*(server: ServerInstance, tx: Attempt, consumer: ConsumerState) {
   const { dueMillis, processedCount } = yield* fireDueTimers(server, tx, consumer)
+  // If timers have fired, a due time of 0 makes the consumer look again at its next opportunity.
   consumer.timers = { dueMillis: processedCount > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
   // Strict mode runs the body twice and compares the writes, but this run has changed what the consumer remembers.
   if (tx.hasWrites) exemptFromComparison(tx)

@@ -1,13 +1,16 @@
 /**
- * The types that find unknown top-level properties in a state. TypeScript checks for excess properties only in an object
- * literal with a declared type, which a state that is passed to an outcome constructor does not have.
+ * The types that make a misspelt property of a state a compile error, as in `DgenServer.noReply({ ...state, cuont: 1
+ * })`. TypeScript would accept that, because it checks for excess properties only in an object literal with a declared
+ * type. These types compare the names of the top-level properties instead. Where they cannot know the names, they use
+ * `any`, which accepts every name.
  *
  * `0 extends 1 & T` tests whether `T` is `any`, and `T extends unknown` examines each member of a union separately.
  */
 
 /**
- * `T`, or `Fallback` while `T` depends on a type parameter. The compiler cannot evaluate a check on a generic state, and
- * would reject every value. Here it uses the constraint of the key instead, which is `string`.
+ * `T`, or `Fallback` while `Subject` depends on a type parameter. The compiler cannot evaluate a check on a generic
+ * state, and would reject every value. Here it cannot choose between the keys `"known"` and `string` either, so it uses
+ * their common type `string`, which selects `Fallback`.
  */
 export type UnlessGeneric<T, Fallback, Subject = T> = (
   & { readonly known: T }
@@ -22,6 +25,7 @@ type DataKeys<S> = {
     : `${K}`
 }[keyof S & (string | number)]
 
+/** The property names of each member of the union `S`. Primitives and arrays have none, and a record can have any. */
 type MemberKeys<S> = unknown extends S ? any
   : S extends string | number | bigint | boolean | symbol | null | undefined | void | ReadonlyArray<unknown> ? never
   : [keyof S] extends [never] ? any

@@ -1,8 +1,9 @@
 /**
- * Reads what a projection consumes next, in commit order: the events of all servers of a definition, and the deletions,
- * which tell its `onDelete` that a server was killed.
+ * Reads the input of a projection, which is a handler that follows the events of all servers of a definition, for
+ * example to fill a SQL table. The input has two sources, which this file merges in commit order: the events, and the
+ * _deletions_, which tell the projection's `onDelete` that a server was killed.
  *
- * A kill does not delete a server's events at once. It stores a floor, the position up to which they count as erased.
+ * A kill erases a server's events, but not at once. It stores a _floor_, the position up to which they count as erased.
  * This file also detects a kill after a page was read, so that a projection does not commit data that was just erased.
  */
 import * as DateTime from "effect/DateTime"
@@ -65,6 +66,9 @@ const decodeDeletion = (stored: StoredEvent): Result.Result<Omit<ProjectedDeleti
     ? Result.fail(new Error("the stored deletion is damaged"))
     : Result.succeed({ cursor: encodeCursor(stored), time: DateTime.makeUnsafe(stored.timeMillis) })
 
+/**
+ * Reads from the index that lists the events of all the definition's servers in commit order, with one row for each.
+ */
 const readOrderRows = (tx: Attempt, keys: DefinitionEventKeys, after: Position | undefined, limit: number) => {
   const { begin, end } = orderRangeAfter(keys, after)
   return tx.getRange(begin, end, { limit, snapshot: true })
@@ -106,11 +110,20 @@ export const readLogPage = Effect.fnUntraced(function*(
     )
   const decoded = decodePage(stored, decode)
   const items = Result.getOrElse(decoded, () => [])
+  // If the first entry cannot be decoded, the page consists of that entry and its `error`.
   const entries = stored.slice(0, Math.max(1, items.length))
-  const isCut = isDeletion || entries.length < stored.length
-  const end = isCut ? positionOfId(entries.at(-1)!.id) : read.position!
+  const endsAtLastEntry = isDeletion || entries.length < stored.length
+  const end = endsAtLastEntry ? positionOfId(entries.at(-1)!.id) : read.position!
   const error = Result.isFailure(decoded) ? decoded.failure : undefined
-  return { items, entries, isDeletion, end, hasMore: isCut || read.hasMore || deletions.length > 0, error, killVersion }
+  return {
+    items,
+    entries,
+    isDeletion,
+    end,
+    hasMore: endsAtLastEntry || read.hasMore || deletions.length > 0,
+    error,
+    killVersion
+  }
 })
 
 /**
@@ -154,8 +167,9 @@ export const readBacklog = (tx: Attempt, keys: ProjectionKeys, position: Positio
   )
 
 /**
- * Returns the event or deletion that blocks a projection: the one that failed in a batch of one (`failure.isolated`).
- * Returns `undefined` if there is none, or if the event's server has been killed since, which erases its events.
+ * Returns the event or deletion that blocks a projection. It is known once it has failed alone in its batch, and
+ * `failure.isolated` is then its position. Returns `undefined` if there is none, or if the event's server has been
+ * killed since, which erases its events.
  */
 export const readIsolated = Effect.fnUntraced(
   function*(tx: Attempt, keys: ProjectionKeys, row: ProjectionRow | undefined) {

@@ -1,9 +1,10 @@
 /**
- * The access period of a server: the time in which a proxied subscription stays authorized. A period ends when the
- * server is deleted, and when the application ends its subscriptions. Creating the server does not end one.
+ * Tells a subscription through the proxy when its authorization has run out. The proxy authorizes a client only when it
+ * subscribes. If the server is then deleted, and created again for another user, the old subscription must not receive
+ * the new user's data.
  *
- * A proxy authorizes a client when it subscribes. If the server is then deleted, and created again for another user,
- * the old subscription must not receive the new user's data.
+ * An authorization therefore lasts for one _access period_. A period ends when the server is killed or deletes itself
+ * with `terminate`, and when the application calls `endSubscriptions`. Creating the server does not end one.
  *
  * A subscription reads the period in the same transaction as each state or page of events. It therefore needs no
  * notification to be safe, and watches its keys only to end promptly.
@@ -18,15 +19,18 @@ import { type EventLogKeys, Terminated } from "./layout.ts"
 import { changeWatchKey } from "./log.ts"
 
 export interface AccessPeriod {
-  /** `undefined` if the server does not exist. */
+  /** Tells this server from a deleted one with the same tuid. It is `undefined` if the server does not exist. */
   readonly incarnation: number | undefined
   /** Identifies the last call of `endSubscriptions`. */
   readonly lastEnd: string | undefined
-  /** Identifies the last termination that a log has recorded. A server in its initial state can emit without being stored. */
+  /**
+   * Identifies the last `terminate` that the event log has recorded. A server can emit events without ever being
+   * stored, and then has no `incarnation` that would show its deletion.
+   */
   readonly lastTermination: string | undefined
 }
 
-/** The keys to watch. A termination also changes the head of the log. */
+/** The keys to watch. `Terminated` needs no watch, because a `terminate` also changes the log's watched head. */
 export const accessPeriodKeys = (keys: ServerKeys) => [keys.header, SubscriptionsEnded.prefixOf(keys)] as const
 
 export const readAccessPeriod = (tx: Attempt, keys: ServerKeys, log?: EventLogKeys): Effect.Effect<AccessPeriod> => {
@@ -39,6 +43,7 @@ export const readAccessPeriod = (tx: Attempt, keys: ServerKeys, log?: EventLogKe
   }))
 }
 
+/** Returns whether the server was deleted between two reads, even if it has been created again. */
 export const isIncarnationOver = (seen: AccessPeriod, current: AccessPeriod): boolean => {
   const wasDeleted = seen.incarnation !== undefined && seen.incarnation !== current.incarnation
   const wasTerminated = current.lastTermination !== undefined && current.lastTermination !== seen.lastTermination

@@ -1,8 +1,12 @@
 /**
- * Indexes, in the background, the servers that an index does not cover, so that an index can be added to a running
- * application. These are the servers that are older than the index, those with a mark (a request to index it, left by
- * code that lacks the index), and those with a problem: a duplicate key, invalid keys or an unreadable state. An index
- * covers a server if the server's header, the row with its state's version, lists it.
+ * Adds the servers that a secondary index lacks, in the background, so that an index can be added to a running
+ * application. Otherwise queries would miss every server that gets no further message. A server is indexed if its
+ * header, the row with its state's version, lists the index. The loop visits three kinds of server:
+ *
+ * - those that are older than the index, which one scan of all servers finds;
+ * - those with a _mark_, a row that asks for a visit. Older code that lacks the index writes one when it changes a
+ *   state;
+ * - those with a stored _problem_: a duplicate key, invalid keys or an unreadable state.
  *
  * Owner: the scope of a host whose definition has indexes. Every such host runs the loop. Hosts that work at the same
  * time repeat some reads, but index each server once.
@@ -104,7 +108,7 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
   const tx = yield* CurrentAttempt
   const entries = new Storage.ServerEntries(tx, keys, id)
   const skipped = Storage.SkippedServers.of(entries.layout)
-  const [catalog, bytes, mark, stored, isSkipped] = yield* allReads([
+  const [catalog, headerBytes, mark, problemRow, isSkipped] = yield* allReads([
     Storage.readCatalog(tx, definition.name),
     // A snapshot read, so that the visit does not conflict with the messages of a busy server, which have already
     // indexed it. The read conflict is added below if the server is not indexed.
@@ -113,22 +117,22 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
     Storage.IndexProblems.of(entries.layout).read(tx, [keys.tuid]),
     skipped.has(tx, [keys.tuid])
   ])
-  const isIndexed = Header.tryDecode(bytes)?.indexes?.includes(id) === true
-  const hasRows = mark !== undefined || stored !== undefined || isSkipped
-  const needsIndexing = bytes !== undefined && !isIndexed
+  const isIndexed = Header.tryDecode(headerBytes)?.indexes?.includes(id) === true
+  const hasPendingRows = mark !== undefined || problemRow !== undefined || isSkipped
+  const needsIndexing = headerBytes !== undefined && !isIndexed
   if (!Storage.isActive(catalog, id)) return "unchanged"
-  if (!hasRows && !needsIndexing) return "unchanged"
+  if (!hasPendingRows && !needsIndexing) return "unchanged"
   if (!isIndexed) tx.addReadConflict(Bytes.singleKeyRange(keys.header))
-  const found = bytes && (yield* indexStoredServer(definition, keys, id, bytes, catalog))
-  if (found === undefined) {
-    if (hasRows) entries.clearPending()
+  const finding = headerBytes && (yield* indexStoredServer(definition, keys, id, headerBytes, catalog))
+  if (finding === undefined) {
+    if (hasPendingRows) entries.clearPending()
     return needsIndexing ? "indexed" : "unchanged"
   }
   if (mark !== undefined || tx.hasSet(entries.markKey)) tx.clear(entries.markKey)
   // A server whose keys cannot be computed is listed as skipped, so that queries know that the index lacks it.
-  if (found.kind !== "duplicate" && !isIndexed && !isSkipped) skipped.set(tx, [keys.tuid], null)
-  const problem = { ...found, text: sanitizeText(found.text, MAX_PROBLEM_CHARS) }
-  const known = stored?.value
+  if (finding.kind !== "duplicate" && !isIndexed && !isSkipped) skipped.set(tx, [keys.tuid], null)
+  const problem = { ...finding, text: sanitizeText(finding.text, MAX_PROBLEM_CHARS) }
+  const known = problemRow?.value
   // A host that cannot read the state must not replace the finding of a host that can.
   if (known !== undefined && problem.kind === "unreadableState") return "unchanged"
   const isKnown = known?.kind === problem.kind && Tuple.compare(known.holder ?? [], problem.holder ?? []) === 0
@@ -193,13 +197,13 @@ class Backfill {
     return Effect.gen({ self: this }, function*() {
       const work = yield* runTransaction(this.#tenant, (tx) => this.#findWork(tx, loop))
       if (work === undefined) return
-      if (work.hasBackfill) {
+      if (work.needsScan) {
         yield* scanServers(this.#tenant, this.#definition.name, this.#index.id, {
           isWanted: (catalog) => Storage.isActive(catalog, this.#index.id),
           visit: (tuids) => this.#mutex.withPermit(Effect.flatMap(this.#unindexed(tuids), (rest) => this.#visit(rest)))
         })
       }
-      if (work.hasBackfill || work.hasMarks) yield* this.#visitAll(Storage.IndexMarks.of(this.#layout), loop)
+      if (work.needsScan || work.hasMarks) yield* this.#visitAll(Storage.IndexMarks.of(this.#layout), loop)
       if (!work.hasProblems) return
       const startMillis = yield* monotonicTimeMillis
       if (startMillis < this.#retryAtMillis) return loop.wakeAfter(this.#retryAtMillis - startMillis)
@@ -216,18 +220,19 @@ class Backfill {
     loop.watch(tx, Storage.IndexWatchKey.prefixOf(layout))
     return Effect.gen({ self: this }, function*() {
       if (!Storage.isActive(yield* Storage.registerIndexes(tx, this.#definition), this.#index.id)) return undefined
-      const [hasBackfill, hasMarks, failed] = yield* allReads([
+      const [needsScan, hasMarks, problemRows] = yield* allReads([
         Storage.Backfills.of(layout).has(tx, [], "snapshot"),
         Storage.IndexMarks.of(layout).has(tx, [], "snapshot"),
         Storage.IndexProblems.of(layout).range(tx, { limit: WATCHED_PROBLEMS, snapshot: true })
       ])
-      for (const { key, rawKey, value } of failed) {
+      for (const { key, rawKey, value } of problemRows) {
         loop.watch(tx, rawKey)
+        // The `holder` of a duplicate key is the other server that has that key.
         for (const tuid of [key?.[0], value?.holder]) {
           if (isHostedTuid(tuid)) loop.watch(tx, this.#keysOf(tuid!).header)
         }
       }
-      return { hasBackfill, hasMarks, hasProblems: failed.length > 0 }
+      return { needsScan, hasMarks, hasProblems: problemRows.length > 0 }
     })
   }
 
@@ -235,7 +240,7 @@ class Backfill {
     return new ServerKeys(this.#tenant.prefix, tuid, this.#definition)
   }
 
-  /** Returns the servers that the index does not cover. One transaction reads all their headers. */
+  /** Returns the servers that are not indexed. One transaction reads all their headers. */
   #unindexed(tuids: ReadonlyArray<Tuple.Tuple>): Effect.Effect<ReadonlyArray<Tuple.Tuple>, BackendError> {
     return Effect.map(
       runTransaction(

@@ -1,10 +1,13 @@
 /**
- * Deletes the expired idempotency records and waiting markers of a definition's servers, without loading the servers. A
- * waiting marker says that a caller awaits a reply, and a caller that crashes leaves it behind.
+ * Deletes two kinds of rows that would otherwise accumulate in a definition's servers, without loading the servers:
  *
- * The definition's expiry index has an entry for each record, so deleting one touches no other row of its server. The
- * markers of a server share one entry, its expiry alarm. Each deferred call sets it, and a slow scan of the started
- * servers sets it for any other marker.
+ * - idempotency records, after their retention;
+ * - waiting markers, which say that a caller awaits a reply. A caller that crashes leaves its marker behind.
+ *
+ * A background loop (a sweeper) finds them in the definition's expiry index, which is divided into shards, and ordered
+ * by time. Each record has its own entry, so deleting it touches no other row of its server. All markers of a server
+ * share one entry, its _expiry alarm_. A call whose reply is deferred sets that alarm. For the markers of other calls,
+ * a slow scan of the started servers sets it.
  *
  * Owner: each host runs a sweeper for its shards. A tenant layer runs one for all shards, and the scan, from the first
  * start of one of the definition's servers.
@@ -158,10 +161,10 @@ const readDue = Effect.fnUntraced(function*(
   }
   let pages = yield* readPages(shards, limit)
   // One busy server can have all the records. If most of the batch is unused, the shards that have more divide it.
-  const crowded = pages.flatMap(({ nextMillis }, shard) => nextMillis <= tx.timeMillis ? [shard] : [])
-  if (crowded.length > 0 && pages.flatMap(({ rows }) => rows.filter(isDue)).length < limit / 2) {
-    const longer = yield* readPages(crowded, limit)
-    pages = pages.map((page, shard) => crowded.includes(shard) ? longer[shard]! : page)
+  const shardsWithMore = pages.flatMap(({ nextMillis }, shard) => nextMillis <= tx.timeMillis ? [shard] : [])
+  if (shardsWithMore.length > 0 && pages.flatMap(({ rows }) => rows.filter(isDue)).length < limit / 2) {
+    const longer = yield* readPages(shardsWithMore, limit)
+    pages = pages.map((page, shard) => shardsWithMore.includes(shard) ? longer[shard]! : page)
   }
   const rows = pages.flatMap(({ rows }) => rows).sort((a, b) => dueMillisOf(a) - dueMillisOf(b))
   const due = rows.slice(0, limit).filter(isDue)
@@ -187,23 +190,24 @@ const sweep = Effect.fnUntraced(function*(
     if (key === EXPIRY_ALARM) withAlarm.push(keys)
     else removals.push(removeExpired(tx, keys, key, expiryMillis))
   }
-  const share = Math.floor(limit / withAlarm.length)
-  const [removed, visits] = yield* allReads([
+  const markersPerServer = Math.floor(limit / withAlarm.length)
+  const [removed, swept] = yield* allReads([
     allReads(removals),
-    allReads(withAlarm.map((keys) => visit(tx, keys, share)))
+    allReads(withAlarm.map((keys) => sweepServer(tx, keys, markersPerServer)))
   ])
-  // Packing gives up if another fiber writes meanwhile, so it follows the concurrent visits.
-  for (const { agenda } of visits) yield* agenda.packIfUnused()
+  // A server's agenda holds its timers and alarms. One that is no longer used shrinks back to a single row. That step
+  // gives up if another fiber writes meanwhile, so it follows the concurrent sweeps.
+  for (const { agenda } of swept) yield* agenda.packIfUnused()
   return {
     keyCount: removed.filter((isRemoved) => isRemoved).length,
-    dueMillis: Math.min(nextMillis, ...visits.map(({ dueMillis }) => dueMillis))
+    dueMillis: Math.min(nextMillis, ...swept.map(({ dueMillis }) => dueMillis))
   }
 })
 
 /** Deletes up to `limit` expired markers of one server, and moves its expiry alarm. */
-const visit = (tx: Attempt, keys: ServerKeys, limit: number) =>
+const sweepServer = (tx: Attempt, keys: ServerKeys, limit: number) =>
   Effect.mapEager(
-    // The commit reads the backoff key, which would take a round trip of its own.
+    // The commit checks `keys.backoff` for a request to let another writer go first. Prefetching it saves a round trip.
     allReads([openAgenda(tx, keys), sweepMarkers(tx, keys, limit), tx.prefetch(() => [keys.backoff])]),
     ([agenda, dueMillis]) => {
       // The caller has cleared the entry, which must be written again even if its time stays the same.

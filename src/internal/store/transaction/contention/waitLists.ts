@@ -1,6 +1,7 @@
 /**
- * The wait lists of a tenant layer. Each object that transactions contend for has one, which also remembers the object's
- * recent conflicts. `reservation.ts` decides who enters and leaves a list.
+ * Where the transactions of one tenant layer queue for an _object_, which is a server that they all use. If they ran at
+ * the same time, one would commit and the others would conflict. Each object has a list, which also remembers its
+ * recent conflicts. This file only keeps the lists. `reservation.ts` decides who enters and leaves them.
  *
  * A list exists while a transaction has it open. A bounded number of unused lists is kept besides.
  */
@@ -10,7 +11,7 @@ import { isManualClock } from "../../../base/scheduling/scheduler.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import type { Backoff } from "./backoffRequest.ts"
 
-/** Number of lists that are kept without a user, because a busy object has none between two shared commits. */
+/** Number of unused lists that are kept, so that a busy object's conflicts are remembered between two transactions. */
 const MAX_IDLE_LISTS = 256
 
 /** Time for which a conflict counts as recent. */
@@ -19,19 +20,25 @@ export const RECENT_MILLIS = 5_000
 export interface WaitList<Entry = unknown> {
   /** The waiting and running transactions in arrival order, and whether each writes the object. */
   readonly entries: Map<Entry, boolean>
-  /** Decides when a shared commit runs the newest requests first. */
+  /** Decides whether the newest waiting transactions go first, when several commit together in an overload. */
   readonly order: NewestFirst
   /** Number of conflicts since the latest commit. */
   conflicts: number
-  /** The number of attempts that the tenant layer had sent to the store (`admissions`) at the latest conflict. */
+  /**
+   * How many attempts the tenant layer had sent to the store at the latest conflict. Those were in flight together, so
+   * their conflicts count as one.
+   */
   admissionsAtConflict: number
   /** The monotonic time at which the delay after the latest conflict ends, or `-Infinity` if there has been none. */
   resumeMillis: number
-  /** The wall-clock time until which the object is busy. A first attempt that began earlier is repeated. */
+  /** A first attempt that began before this wall-clock time has probably read an outdated value, and is repeated. */
   busyMillis: number
-  /** The monotonic time until which the object's transactions stay out of the common list. */
+  /**
+   * Until this monotonic time, the object's transactions do not commit together with those of unrelated objects
+   * (`commonList.ts`), because they would delay them.
+   */
   isolatedMillis: number
-  /** The latest backoff request that this process has found for the object. */
+  /** The latest request that this process has found to pause its writes of the object, so that another can commit. */
   backoff: Backoff | undefined
   /** Number of transactions that have opened the list and not closed it. */
   users: number

@@ -2,15 +2,20 @@
  * The retry loop that runs every transaction, on every backend. It makes attempts (`runAttempt.ts`) until one has a
  * result or the retry policy gives up (`retryPolicy.ts`).
  *
+ * Before its first attempt, a transaction takes two things. A _slot_ limits the number of concurrent transactions, so
+ * that the store is not overloaded (`storeLoad.ts`). A _commit marker_ is the key that shows whether a commit without a
+ * response was applied, so that a retry does not apply it twice (`commitMarkers.ts`). The code nests in that order:
+ * `runWithSlot`, `runWithMarker`, `retryLoop`.
+ *
  * Owner: the calling fiber.
  *
- * 1. A transaction takes a _slot_, which limits the concurrency on the store (`storeLoad.ts`), and then a _commit
- *    marker_, the key that shows whether a commit without a response was applied (`commitMarkers.ts`). It keeps both
- *    across its attempts, and releases them on every exit path. Only a _request_ (a transaction that the application
- *    starts anew) that keeps conflicting _gives way_: it leaves its slot to the waiting requests, and takes one of the
- *    class `retry`.
- * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`). Cleanup waits only before
- *    its first attempt, because other transactions can be queued behind a later one.
+ * 1. A transaction keeps its slot and its marker across its attempts, and releases them on every exit path. There is
+ *    one exception, so that conflicts cannot occupy all slots. A transaction that the application has started (a
+ *    _request_) and that keeps conflicting _gives way_: it leaves its slot to the waiting requests, and waits for one
+ *    as a retry.
+ * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`). The deletion of expired data
+ *    (the class `cleanup`) waits only before its first attempt, because other transactions can be queued behind a later
+ *    one.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -42,8 +47,8 @@ import {
 } from "./transactionState.ts"
 
 /**
- * Number of attempts after which a conflicting request gives way. A request with a _reservation_, a place among this
- * process's writers of a server (`reservation.ts`), instead waits until that is granted.
+ * Number of attempts after which a conflicting request gives way. It does not apply to a request that has queued behind
+ * this process's other writers of a server (`reservation.ts`), which waits for its turn there.
  */
 const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
@@ -216,8 +221,9 @@ const awaitCpu = <A, E>({ clock, member, workClass }: TransactionState<A, E>): E
 }
 
 /**
- * Runs the small transaction that reads or writes a request that other processes wait (`backoffRequest.ts`). It uses
- * the slot of the waiting transaction. Repeating it is harmless, so it has no marker.
+ * Runs the small transaction with which a process asks other processes to let it write first, or looks for such a
+ * request (`backoffRequest.ts`). It uses the slot of the waiting transaction. Repeating it is harmless, so it has no
+ * marker.
  */
 const runSeparately = (target: TransactionTarget): RunSeparately => (body) =>
   Effect.withFiber((fiber) => {

@@ -3,12 +3,9 @@
  * the counters match. Workers find jobs only through such rows, so a missing one can leave a job pending or running
  * forever.
  *
- * A claim finds the jobs of a concurrency key through a *ready marker* for each *level*, which is a priority and a lane
- * (such as new or retried jobs). A *hold* keeps the markers while the key is paused or at a limit, and a *wake entry*
- * becomes a marker when a delayed job is due.
- *
- * A *claim* is the transaction in which a worker takes due jobs. A *concurrency key* groups jobs that share limits. A
- * running job has no index entry. It is named by a *lease record*, whose *heartbeat* row reveals a crashed worker.
+ * Most rules come in pairs: a row that a job needs is `"missing"`, or a row whose job is gone is an `"orphan"`. A
+ * running job has no index entry. It needs a lease record instead, and that record needs a heartbeat row, from which
+ * other processes learn that the worker has crashed.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -67,16 +64,22 @@ const isNamedByLease = (tx: Attempt, keys: Layout.JobKeys, id: Tuple.Element, to
   )
 
 /**
- * Returns whether a ready marker, a hold or a wake entry will lead claims to a pending job of the concurrency `key`.
+ * Returns whether workers will find a pending job that has a concurrency key. They do not scan the keys' queues, so one
+ * of three rows must point to the job's queue and its _level_ (its priority, and whether it is new or retried, for
+ * example):
+ *
+ * - a ready marker, which says that jobs are due there;
+ * - a hold, which keeps the markers while the key is paused or at a limit;
+ * - a wake entry, which becomes a marker when a delayed job is due.
  */
-const isAnnounced = Effect.fnUntraced(
+const willWorkersFind = Effect.fnUntraced(
   function*(tx: Attempt, keys: Layout.JobKeys, key: Tuple.Element, row: StoredJobRow) {
     if ((yield* tx.get(markerKey(keys, key, row), "snapshot")) !== undefined) return true
     const hold = yield* Holds.of(keys).get(tx, [key], "snapshot")
     if (hold?.levels.some((level) => Layout.isSameLevel(level, row))) return true
-    // A job with an `order` was due at once, so no wake entry will announce it.
+    // A job with an `order` was due at once, so it has no wake entry.
     if (row.order !== undefined) return false
-    // The claim that takes the level's first job writes the wake entry of the next.
+    // Only the level's first job needs a wake entry. The worker that takes that job writes the entry of the next.
     const level = Layout.levelColumns(row)
     const within = [...Layout.queueColumns(key), ...level] as const
     const [first] = yield* Scheduled.of(keys).range(tx, { within, limit: 1, snapshot: true })
@@ -138,7 +141,7 @@ export const JOB_RULES = [
         if (state === "pending" && !isWaiting(row) && row.concurrencyKey !== undefined) {
           const problem = `${name} is pending but not marked for workers, ` +
             "so no worker finds it until its concurrency key gets another job"
-          yield* expect(isAnnounced(tx, keys, row.concurrencyKey, row), "missing", problem)
+          yield* expect(willWorkersFind(tx, keys, row.concurrencyKey, row), "missing", problem)
         }
         return
       }
