@@ -1,16 +1,15 @@
 /**
- * A _host_ runs the servers of one definition in a process, whenever they have work. This module tells hosts which
- * servers have new work: those that a commit has marked _ready_, as by sending them a message, or given an _alarm_, a
- * time at which to wake them. A host reads only the new entries of a log, instead of scanning all ready servers.
+ * Tells hosts which servers have new work. A commit marks a server as _ready_ in an index, as when it sends it a
+ * message, or records in another index an _alarm_, a time at which to wake it. Without this module, a host would have
+ * to scan those indexes after every commit. Instead, the commit also appends the server to a log, and the host reads
+ * only the new entries. The logs are only a hint: the indexes are the durable record of pending work.
  *
- * The servers of a definition are divided into _shards_ by the hash of their tuids. Each shard has a log, which only
- * its own hosts read, and the log `"all"` has the requests that every host reads. The logs are only a hint: the ready
- * index and the alarm index are the durable record of pending work.
+ * So that a host need not read about all servers, those of a definition are divided into _shards_ by the hash of their
+ * tuids. Each shard has a log, which only its own hosts read. The log `"all"` has the requests for every host.
  *
- * 1. A notification is either delivered to a host in the sender's process when the commit becomes visible, or is
- *    appended to its shard's log by that commit. The same commit increments a _watch key_, a counter whose change wakes
- *    the server's host. A transaction that ends with an unknown result also delivers its notifications, because a
- *    needless one only makes a server look at its empty queue.
+ * 1. If the server's host is in the sender's process, it is notified in memory when the commit becomes visible, or when
+ *    its result is unknown: a needless notification only makes a server look at its empty queue. Otherwise the commit
+ *    appends to the shard's log, and increments a counter that the host watches (`WatchKeys`).
  * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
  * 3. Trimming replaces the oldest entries with one empty entry, under the key of the last of them. Exactly the readers
  *    that have not reached that key see the empty entry.
@@ -69,7 +68,7 @@ export const WatchKeys = Table.make(DefinitionSpace, "watch", {
 /** A shard, or `"all"` for the log that every host reads. */
 export type LogName = number | "all"
 
-/** The keys of one definition. */
+/** The keys that all servers of one definition share: those of the two indexes, the logs and their counters. */
 export class IndexKeys extends Table.Instance<typeof DefinitionSpace> {
   readonly name: string
   readonly #logs: Record<string, Uint8Array> = {}
@@ -94,6 +93,7 @@ export class IndexKeys extends Table.Instance<typeof DefinitionSpace> {
 
 interface NotifiedServer {
   readonly indexes: IndexKeys
+  /** The server's tuid as bytes. `hash` and `shard` follow from it. */
   readonly packed: Uint8Array
   readonly hash: number
   readonly shard: number
@@ -145,7 +145,7 @@ export const limitLog = (tx: Attempt, log: Uint8Array, count = MAX_RETAINED_ENTR
     }
   )
 
-const readCounts = (tx: Attempt, keys: IndexKeys, ignoredKey?: Uint8Array): Effect.Effect<string> => {
+const readWatchKeys = (tx: Attempt, keys: IndexKeys, ignoredKey?: Uint8Array): Effect.Effect<string> => {
   const { prefix } = WatchKeys.of(keys)
   return Effect.map(tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true }), (rows) => {
     const counters = rows.filter(({ key }) => ignoredKey === undefined || !equalsBytes(key, ignoredKey))
@@ -155,10 +155,10 @@ const readCounts = (tx: Attempt, keys: IndexKeys, ignoredKey?: Uint8Array): Effe
 
 /** Returns a text that changes with each append to any of a definition's logs. It costs one read. */
 export const readAppendCounts = (tx: Attempt, keys: IndexKeys): Effect.Effect<string> =>
-  readCounts(tx, keys, keys.watchKey("local"))
+  readWatchKeys(tx, keys, keys.watchKey("local"))
 
 /** Like `readAppendCounts`, but the text also changes with each notification that is delivered within a process. */
-export const readNotificationCounts = (tx: Attempt, keys: IndexKeys): Effect.Effect<string> => readCounts(tx, keys)
+export const readNotificationCounts = (tx: Attempt, keys: IndexKeys): Effect.Effect<string> => readWatchKeys(tx, keys)
 
 const incrementWatchKey = (tx: Attempt, key: Uint8Array, count: number): void => {
   tx.add(key, Counters.encode(count))

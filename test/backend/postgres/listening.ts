@@ -10,12 +10,12 @@ import { untilTrue } from "../../support/until.ts"
 
 /** Returns a function that tells whether the layers that have armed watches in the scope listen, and have finished polling. */
 export const trackListeners = Effect.gen(function*() {
-  const subscribe = vi.spyOn(NotificationListener.prototype, "subscribe")
+  const addPartition = vi.spyOn(NotificationListener.prototype, "addPartition")
   const arm = vi.spyOn(PartitionWatches.prototype, "arm")
-  yield* Effect.addFinalizer(() => Effect.sync(() => [subscribe, arm].forEach((spy) => spy.mockRestore())))
+  yield* Effect.addFinalizer(() => Effect.sync(() => [addPartition, arm].forEach((spy) => spy.mockRestore())))
   return () =>
-    subscribe.mock.calls.every(([partition], index) =>
-      (subscribe.mock.contexts[index] as NotificationListener).isListening(partition)
+    addPartition.mock.calls.every(([partition], index) =>
+      (addPartition.mock.contexts[index] as NotificationListener).isListening(partition)
     ) && (arm.mock.contexts as Array<PartitionWatches>).every((watches) =>
       !watches.hasWatches || watches.currentVersion !== undefined
     )

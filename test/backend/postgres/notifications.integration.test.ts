@@ -237,8 +237,8 @@ describe("PostgreSQL polling and notification intervals", () => {
         schema: "store",
         execute: () => Promise.resolve([]),
         listener: {
-          subscribe: () => {},
-          unsubscribe: () => {},
+          addPartition: () => {},
+          removePartition: () => {},
           isListening: () => true,
           check: () => {},
           announceSubscribers: () => {}

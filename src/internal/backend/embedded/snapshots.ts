@@ -1,20 +1,22 @@
 /**
- * Gives each open transaction of a memory or SQLite store a consistent snapshot, although other processes overwrite the
- * file with their _external commits_. This process's _pending commits_, which are accepted but not yet written, are
- * then reordered after those (a _rebase_).
+ * Gives each open transaction of a memory or SQLite store a consistent snapshot. That is hard if several processes
+ * share one SQLite file, because the file has only the current value of each key.
  *
  * For example, a transaction reads account A, another process moves money from A to B, and the transaction reads B. The
  * old value of B is gone and the new one does not fit A, so the read fails and the transaction is retried.
  *
- * Owner: `optimisticStore.ts`, which reports applied commits and rebases.
+ * Transactions also read this process's _pending_ commits, which are accepted but not yet written. If another process
+ * writes to the file first, the pending commits must follow its commit, and so get later versions (a _rebase_).
+ *
+ * Owner: `optimisticStore.ts`, which reports when pending commits have been written (applied) or rebased.
  *
  * 1. A transaction reads from its snapshot, regardless of later commits. The snapshot is taken at its first read.
- * 2. An external commit overwrites old values, so an open transaction can no longer read the changed keys at its
- *    snapshot: it has _missed_ them. If it needs one, its snapshot advances to the latest version, provided that its
- *    earlier reads have the same results there.
- * 3. A rebase changes the versions of pending commits, and so the _versionstamps_ (copies of the version) in their keys
- *    and values, which are therefore called _provisional_. While other processes are committing, a read that would
- *    return such a versionstamp therefore waits until its commit is applied, instead of failing later.
+ * 2. An open transaction has _missed_ the keys that another process overwrites: it can no longer read them at its
+ *    snapshot. If it needs one, its snapshot advances to the latest version, provided that its earlier reads have the
+ *    same results there.
+ * 3. A key or value can contain the version of its commit (a versionstamp), which a rebase would change. While other
+ *    processes are committing, a read that would return such a provisional versionstamp therefore waits until its
+ *    commit is applied, instead of failing later.
  * 4. A transaction expires `TRANSACTION_LIMIT_MILLIS` after its first read.
  */
 import * as Effect from "effect/Effect"
@@ -36,7 +38,7 @@ import type { Rebase } from "./rebase.ts"
 import { BaseStoreBusy } from "./sharedStore.ts"
 import { tooOldError, type VersionStore } from "./versionStore.ts"
 
-/** Time after an external commit for which more are expected. */
+/** Time after a commit of another process for which more are expected. */
 const CONTENTION_MILLIS = 1_000
 
 export const invalidatedError = (): BackendError => tooOldError("read a snapshot that another process has invalidated")
@@ -51,7 +53,7 @@ export interface SnapshotSource {
 export class Snapshots {
   readonly #source: SnapshotSource
   readonly #versions: VersionStore
-  /** Whether other processes write to the base store. If so, read results are recorded for revalidation. */
+  /** Whether other processes write to the file. If so, read results are recorded, to be compared later. */
   readonly #isShared: boolean
   /** The transactions that have a snapshot, oldest first. */
   readonly #readers = new LinkedList<ActiveTransaction>()
@@ -123,8 +125,9 @@ export class Snapshots {
     })
   }
 
-  /** Reads from a shared store, and records the result so that it can be validated after an external commit. */
+  /** Reads from a shared store, and records the result to compare it after another process has committed. */
   #read(transaction: ActiveTransaction, read: (version: number) => ObservedRange): ReadonlyArray<KvRow> {
+    // These counters rise if the read meets a pending commit, or the versionstamp of one.
     const { pendingReads, provisionalStampReads } = this.#versions
     const result = read(this.versionOf(transaction))
     if (transaction.hasMissed(result)) {
@@ -153,7 +156,10 @@ export class Snapshots {
     for (const resume of this.#waitingReads.splice(0)) resume()
   }
 
-  /** Moves the snapshot to the latest version, or throws if an earlier read has another result there. */
+  /**
+   * Moves the snapshot to the latest version. Throws if an earlier read has another result there, or if the transaction
+   * has been told its version.
+   */
   advance(transaction: ActiveTransaction): void {
     if (transaction.hasReadVersion || !this.isUnchanged(transaction.observed, transaction)) {
       this.#expire(transaction)
@@ -188,7 +194,7 @@ export class Snapshots {
       transaction.addMissed(missed)
       if (transaction.readVersion! <= appliedVersion) continue
       if (rebase.hasDirtyRead(transaction)) this.#expire(transaction)
-      // The snapshot includes pending commits but not the external commits that now precede them.
+      // The snapshot includes pending commits but not the commits of other processes that now precede them.
       transaction.readVersion! += rebase.offset
       transaction.hasReadPending = true
     }

@@ -1,11 +1,16 @@
 /**
- * Builds the PostgreSQL backend for one schema: it connects, checks or creates the store, and wires the connection
- * pool, the snapshots, the group commit and the watches into one `Backend` service. A _partition_ is normally one
- * tenant, and an _incarnation_ is a period without a restart, a failover or a restore.
+ * Builds the `Backend` service for a store in one PostgreSQL schema. It connects, checks or creates the store, and then
+ * creates and connects the parts that do the work:
+ *
+ * - the pool of connections;
+ * - the snapshots, from which transactions read;
+ * - the committer, which sends concurrent commits to PostgreSQL together;
+ * - the watches, and the listener that tells them of the commits of other processes;
+ * - `incarnations`, which detects a restart, a failover or a restore, after which cached data may be wrong.
  *
  * 1. Each backend layer has its own connections (`connections/pool.ts`). A transaction holds one while its body runs.
- * 2. All backend layers of a process that use the same store share one local notifier, whatever their connection
- *    settings.
+ * 2. All backend layers of a process that use the same store share one `notifier`, whatever their connection settings,
+ *    so that a commit through one wakes the waiters of another without a round trip.
  * 3. When the scope closes, the backend layer aborts reads, fails all watches, waits for in-flight commits for a
  *    limited time, and then closes its connections.
  */
@@ -54,7 +59,7 @@ interface Opening {
 }
 
 /** Opens the first connection, checks or creates the store, reads its identity and its clock, and updates its routines. */
-const prepare = async ({ connect, log, mayReplaceRoutines, settings }: Opening, signal: AbortSignal) => {
+const prepareStore = async ({ connect, log, mayReplaceRoutines, settings }: Opening, signal: AbortSignal) => {
   // Several hosts can be checked at once.
   const trackers = new Map<Connection, IncarnationTracker>()
   const connection = await connect(async (candidate) => {
@@ -72,11 +77,13 @@ const prepare = async ({ connect, log, mayReplaceRoutines, settings }: Opening, 
 }
 
 /**
- * Creates the function with which the watches poll for commits. It reports a commit only once that is durable.
+ * Creates the function with which the watches poll for the commits of a partition (normally one tenant) after the
+ * version `since`. It reports a commit only once that is durable. `events` is `undefined` if the log of recent commits
+ * no longer reaches back that far.
  *
- * The rows are the commit at `since` and those after it, each with a summary of the keys that it wrote. A first row of
- * NULLs reports _pending commits_: writes that an application's own SQL transaction has committed to a side table, and
- * that must be applied first. `events` is `undefined` if the log of recent commits no longer reaches back to `since`.
+ * The query returns the commit at `since` and those after it, each with a summary of the keys that it wrote. A first
+ * row of NULLs means that `pendingCommits` must be applied first: writes that an application's own SQL transaction has
+ * committed, but that are not yet in the store's data.
  */
 const makeChangeReader = (
   readPool: Pool,
@@ -247,7 +254,7 @@ export const make = Effect.fnUntraced(
       try: (signal) =>
         retryWhileStarting(
           settings.connectTimeoutMillis,
-          () => prepare({ connect, settings, mayReplaceRoutines, log }, signal)
+          () => prepareStore({ connect, settings, mayReplaceRoutines, log }, signal)
         ),
       catch: (cause) => toBackendError(cause, "connect")
     })

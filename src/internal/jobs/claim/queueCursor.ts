@@ -1,15 +1,16 @@
 /**
  * Gives a claim, the transaction that leases jobs to a worker, the due jobs of one queue in the order in which they
- * should start. The queue is that of a concurrency key, or that of the jobs without one. All reads are snapshot reads,
- * so that looking at a queue does not conflict with its producers.
+ * should start: by priority, and then by due time. One range read cannot do that, because the jobs are in two indexes,
+ * which the cursor merges:
  *
- * A queue is divided into _lanes_, such as new and retried jobs, and a _level_ is one priority of one lane. Within a
- * lane, the cursor merges two indexes by priority and due time: immediate jobs, which were added without a delay and
- * are stored by versionstamp, and scheduled jobs, which are stored by due time.
+ * - `Immediate` has the jobs that were added without a delay, in the order of their commits. They are always due.
+ * - `Scheduled` has the others, in the order of their due times.
  *
- * Immediate jobs are always due, so clocks affect only how the two indexes interleave. If an immediate job has a later
- * due time than a job of the same priority that was committed after it, the cursor uses the earlier time for both. A
- * producer whose clock is ahead therefore delays neither its own job nor the jobs behind it.
+ * Each concurrency key has a queue, and so have the jobs without one. A queue has separate _lanes_, such as new and
+ * retried jobs, so that one kind cannot starve another. The claim picks the lane. A _level_ is the jobs of one priority
+ * in one lane.
+ *
+ * The cursor's reads cause no conflicts, so that looking at a queue does not conflict with its producers.
  *
  * Owner: one claim, which discards the cursor when its transaction ends.
  */
@@ -102,8 +103,8 @@ export const readLevels = (jobScope: JobScope, concurrencyKey: Tuple.Element | u
   )
 
 /**
- * Lowers the due times of immediate jobs, so that no job is due later than a job of the same priority that follows it
- * in the queue.
+ * Lowers the due times of immediate jobs, so that none is due later than one of the same priority that was committed
+ * after it. Otherwise a producer whose clock is ahead would let scheduled jobs overtake its job and all behind it.
  */
 const clampDueTimes = (entries: Array<QueueEntry>): Array<QueueEntry> => {
   for (let i = entries.length - 2; i >= 0; i--) {
@@ -115,7 +116,7 @@ const clampDueTimes = (entries: Array<QueueEntry>): Array<QueueEntry> => {
 }
 
 /** Returns whether the range's next entry, or its end, is known without another read. */
-const isReady = ({ entries, isDone, offset }: SortedRange): boolean => isDone || offset < entries.length
+const hasKnownHead = ({ entries, isDone, offset }: SortedRange): boolean => isDone || offset < entries.length
 
 const overlaps = (a: Tuple.KeyRange, b: Tuple.KeyRange): boolean =>
   Tuple.compareBytes(a.begin, b.end) < 0 && Tuple.compareBytes(b.begin, a.end) < 0
@@ -133,11 +134,11 @@ export class QueueCursor {
   /** The entries that `spread` has taken out of the ranges. They precede the other entries of their lane. */
   #reordered: Map<Lane, Array<QueueEntry>> | undefined
   /** The levels with a due job that the claim leaves in the queue. */
-  readonly #leftLevels: Array<Level> = []
+  readonly #levelsWithUnclaimedJobs: Array<Level> = []
 
   /**
-   * Creates a cursor over the jobs that are due by `fixedDueAt`. Without it, all immediate jobs are due, and scheduled jobs
-   * are compared with the current time.
+   * Creates a cursor over the jobs that are due by `fixedDueAt`, the `maxScheduledTime` that a caller gave to `accept`.
+   * Without it, all immediate jobs are due, and scheduled jobs are compared with the current time.
    */
   constructor(jobScope: JobScope, concurrencyKey: Tuple.Element | undefined, fixedDueAt: number | undefined) {
     this.#jobScope = jobScope
@@ -147,7 +148,7 @@ export class QueueCursor {
 
   /** Whether `fill` must be called before the next `head`. */
   get needsFill(): boolean {
-    return this.#ranges === undefined || !this.#ranges.every(isReady)
+    return this.#ranges === undefined || !this.#ranges.every(hasKnownHead)
   }
 
   /** The time at which the next job becomes due, or `Infinity` if none is known. */
@@ -176,15 +177,17 @@ export class QueueCursor {
     if (this.#reordered?.get(head.lane)?.shift() === undefined) this.#consume(head)
   }
 
-  /** Records that a job which the cursor has passed stays in the queue. */
+  /** Records that a due job which the cursor has passed stays in the queue, so that its level is not exhausted. */
   leave(level: Level): void {
-    if (!this.#leftLevels.some((other) => isSameLevel(other, level))) this.#leftLevels.push(level)
+    if (!this.#levelsWithUnclaimedJobs.some((other) => isSameLevel(other, level))) {
+      this.#levelsWithUnclaimedJobs.push(level)
+    }
   }
 
   /** Returns whether the cursor has shown that no due job remains in a level. */
   isExhausted(level: Level): boolean {
     const isOfLevel = (other: Level) => isSameLevel(other, level)
-    if (this.#leftLevels.some(isOfLevel) || this.#reordered?.get(level.lane)?.some(isOfLevel)) return false
+    if (this.#levelsWithUnclaimedJobs.some(isOfLevel) || this.#reordered?.get(level.lane)?.some(isOfLevel)) return false
     return this.#ranges!.every((range) => {
       if (range.lane !== level.lane) return true
       if (range.entries.slice(range.offset).some(isOfLevel)) return false
@@ -209,7 +212,7 @@ export class QueueCursor {
     this.#reordered = new Map()
     for (const lane of LANES) {
       const candidates: Array<QueueEntry> = []
-      while (candidates.length < count && this.#ranges!.every((range) => range.lane !== lane || isReady(range))) {
+      while (candidates.length < count && this.#ranges!.every((range) => range.lane !== lane || hasKnownHead(range))) {
         const head = this.#storedHead(lane)
         if (head === undefined || head.priority !== (candidates[0] ?? head).priority) break
         this.#consume(head)
@@ -266,12 +269,12 @@ export class QueueCursor {
 
   /** Reads pages of a range until it has a buffered entry or is exhausted. */
   #read(range: SortedRange, limit: number): Effect.Effect<void> {
-    if (isReady(range)) return Effect.void
+    if (hasKnownHead(range)) return Effect.void
     return Effect.flatMapEager(
       this.#jobScope.tx.getRange(range.begin, range.end, { limit, snapshot: true }),
       (page) => {
         this.#buffer(range, page, page.length < limit)
-        return isReady(range) ? Effect.void : Effect.suspend(() => this.#read(range, limit))
+        return hasKnownHead(range) ? Effect.void : Effect.suspend(() => this.#read(range, limit))
       }
     )
   }

@@ -1,9 +1,13 @@
 /**
- * Removes jobs within a transaction: on request, after their retention, or for the purge of a server. Deleting the row
- * is not enough, because the job's worker, its dependents and the recipient of its `onEnd` may have to learn of it.
+ * Removes jobs within a transaction. Deleting a job's row is not enough, because others wait for the job:
  *
- * A job's index entries are derived from its row, as in `indexes.ts`. If the row is damaged, only the keys that can be
- * derived from the id are removed. The remaining entries are _orphans_, which whoever finds them clears.
+ * - its worker, which must stop the handler;
+ * - the jobs that name it in `dependsOn` (its dependents, whose parent it is);
+ * - the server that gets a message when the job ends (the job's `onEnd`);
+ * - the library's own code for its type, such as the queue of a server's durable actions (the type's `onEnded` hook).
+ *
+ * The keys of a job's index entries are computed from its row (`indexes.ts`), so those of a damaged row cannot be
+ * found. They remain as _orphans_, which whoever finds them clears.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -49,8 +53,9 @@ export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobR
 }
 
 /**
- * Removes a job for a purge, if it exists. Its row may be damaged. No `onEnd` message is sent. The `onEnded` hook does
- * not run either, because it would start the next side effect that the purged server has requested.
+ * Like `removeJob`, but sends no `onEnd` message, and accepts a row that is missing or damaged. It is for a job whose
+ * work is being discarded, as in the purge of a server. The `onEnded` hook does not run either, because it would start
+ * the next side effect that the purged server has requested.
  */
 export const eraseJob = Effect.fnUntraced(function*({ keys, model, tx }: JobScope, id: Tuple.Element) {
   const jobScope = { keys, model: { ...model, onEnded: undefined }, tx }
@@ -60,7 +65,8 @@ export const eraseJob = Effect.fnUntraced(function*({ keys, model, tx }: JobScop
 })
 
 /**
- * Removes the job of an entry in the `ended` index. If the entry is an orphan, clears only the entry (`indexes.ts`).
+ * Removes a job whose retention has ended. `entry` is its key in the index of ended jobs. If that entry is an orphan,
+ * clears only the entry.
  */
 export const removeEnded = Effect.fnUntraced(
   function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array, state: State) {

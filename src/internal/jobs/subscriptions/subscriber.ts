@@ -1,14 +1,15 @@
 /**
- * Keeps the latest state of one job for one subscription, so that `wait` can tell whether the job has changed since it
- * last returned. The states come from a _feed_, which watches the job's row and loads it once for all its subscribers
- * in a tenant layer.
+ * Keeps the latest state of one job for one subscription, so that `Jobs.wait` misses no change that happens between two
+ * of its calls. The states come from a _feed_, which watches the job's row, and reads it once for all subscribers in a
+ * tenant layer.
  *
  * Owner: the scope of the subscription.
  *
- * 1. A subscriber joins the feed after its initial read, and the feed starts it with a load that began later. The
- *    subscriber therefore never receives a state older than the one it read.
- * 2. A job's version consists of its revision and the time at which it was added. It also covers the state and the
- *    data, because revisions repeat after the store has lost commits.
+ * 1. A subscriber first reads the job itself, and then joins the feed, which reads the job anew for it. The subscriber
+ *    therefore never receives a state older than the one it read.
+ * 2. A change is detected by comparing versions. A version has the row's `revision`, which counts the job's changes,
+ *    and the time at which the job was added, because an id can be reused. It also covers the state and the data,
+ *    because revisions repeat after the store has lost commits.
  * 3. Intermediate states can be missed. No update follows a removal, and a damaged row produces no update.
  */
 import * as Effect from "effect/Effect"
@@ -31,7 +32,7 @@ import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { decodeRow, readData } from "../storage/row.ts"
 import { expectParentWorkers, expectWorker } from "./missingWorker.ts"
 
-/** A job's state, its encoded data, and whether it waits for its parents. */
+/** A job's state, its encoded data, and whether it waits for the jobs in its `dependsOn`. */
 export type JobSnapshot = Feed.Snapshot<
   { readonly state: State; readonly data: Uint8Array; readonly isBlocked: boolean } | { readonly state: "removed" }
 >
@@ -72,7 +73,7 @@ export class JobSubscriber {
   latest: JobSnapshot
   /** The version that the last wait returned. Before the first wait, it is the version that the initial read found. */
   deliveredVersion: string
-  /** The version that was last returned by a wait with the `state` option. */
+  /** Like `deliveredVersion`, for the waits with the option `state`. Such a wait returns each version only once. */
   stateWaitVersion = ""
   isOpen = true
   /** Set if the feed has failed, for example because the tenant layer has closed. */

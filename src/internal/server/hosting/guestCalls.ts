@@ -1,15 +1,15 @@
 /**
- * The policy for the inline calls of a guest, a process that has a server's behaviour but is not its host. Running a
- * call here saves the trip through the queue. But several writers of one server conflict, so a guest leaves a busy
- * server to its host.
+ * Lets a _guest_, a process that has a server's handlers but is not its host, run its own calls to that server. That
+ * saves the trip through the queue. But several writers of one server conflict, so a guest enqueues its calls for the
+ * host whenever the server is busy. `DirectBatcher` runs the transactions, and this subclass decides when to try one.
  *
- * 1. The calls run only if the queue is empty, the server is not locked, and `guest.ts` admits its state: it is small
- *    and needs no migration.
- * 2. A guest makes one attempt. If that attempt certainly did not commit, all waiting calls are enqueued as if they were
- *    new: nothing is logged, and `maxQueueLength` applies.
- * 3. A guest runs no locked handler and no ordinary action, the side effect that follows a commit. A call that may lock
- *    does not come here (`core/client/route.ts`). A handler that requests such an action aborts the attempt, and a
- *    message whose handler keeps doing so gets fewer attempts (`attemptBackoff.ts`).
+ * 1. The calls run only if the queue is empty, the server is not locked, and its state is small and needs no migration
+ *    (`admitGuest`).
+ * 2. A guest does not retry a transaction. If it certainly did not commit, all waiting calls (`senders`) are enqueued
+ *    as if they were new: nothing is logged, and `maxQueueLength` applies.
+ * 3. Only the host runs locked handlers, and actions that are not durable. A call that may lock does not come here
+ *    (`core/client/route.ts`). A handler that requests such an action aborts the transaction with `GuestCrash`. If it
+ *    keeps doing so, most later calls of that message are enqueued at once (`attemptBackoff.ts`).
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -35,7 +35,7 @@ import { backoffOf } from "./attemptBackoff.ts"
 import { admitGuest, guestReads, recordStateSize } from "./guest.ts"
 
 /** A guest leaves a server to its host, which can batch the calls, while it has this many calls or a recent conflict. */
-const SEVERAL_CALLS = 4
+const BUSY_CALL_COUNT = 4
 const RECENT_CONFLICT_MILLIS = 250
 
 class GuestCalls extends DirectBatcher {
@@ -44,6 +44,7 @@ class GuestCalls extends DirectBatcher {
   /** The monotonic time of the latest conflict. */
   #conflictMillis: number | undefined = undefined
 
+  /** Returns whether the call goes straight to the queue. */
   skipsAttempt({ message }: CheckedMessage): boolean {
     const { definition, occupancy } = this.server
     // `occupancy` counts the messages that wait in this process, and remembers the length of the stored queue. A guest
@@ -107,7 +108,7 @@ class GuestCalls extends DirectBatcher {
   }
 
   #isServerBusy(): boolean {
-    if (this.callsInProgress >= SEVERAL_CALLS) return true
+    if (this.callsInProgress >= BUSY_CALL_COUNT) return true
     return this.#conflictMillis !== undefined && this.#now() - this.#conflictMillis < RECENT_CONFLICT_MILLIS
   }
 

@@ -20,8 +20,10 @@ const itemsThrough = (keys: QueueKeys, version: bigint): Tuple.KeyRange => {
 /**
  * Deletes the counters if the queue is empty. The transaction must have a read conflict on the server's header.
  *
- * Setting a timer of a started server raises both counters to wake its consumers, so a stream of timers starves a
- * transaction that depends on them. A retry therefore depends on the range of the items instead.
+ * The first attempt conflicts with changes of the counters. But setting a timer of a started server raises both, to
+ * wake its consumers, so a stream of timers could make every attempt conflict. A retry therefore conflicts with changes
+ * of the queue's items instead. A transaction that the application commits itself (`isCallerManaged`) always uses the
+ * counters.
  */
 export const clearUnusedCounters = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys) {
   if (tx.attemptNumber === 1 || tx.isCallerManaged) return yield* Queue.clearCountersIfEmpty(tx, keys)

@@ -1,35 +1,36 @@
 /**
- * Shows other processes that this one is alive, and measures for how long each of them has been silent, so that hosts
- * can take over the servers of a crashed one (`docs/decisions/0025-hosted-servers.md`). A backend layer, a process's
- * connection to one store, rewrites one row, however many tenants it has. Each write is a _heartbeat_, and increments
- * the row's `sequence`. The rows that register its hosts and tenant layers only name the id of that row. A _peer_ is
- * another backend layer with a host in one of those tenants.
+ * Shows other processes that this one is alive, and measures for how long each of them has been silent. Without it,
+ * nobody would take over the servers of a crashed host (`docs/decisions/0025-hosted-servers.md`).
+ *
+ * Each backend layer (a process's connection to one store) keeps rewriting one row, which is its _heartbeat_. The rows
+ * that register its hosts and tenants only name that row's id, so a thousand tenants cost one write. The layer checks
+ * the rows of its _peers_: the other backend layers that have a host in one of its tenants.
  *
  * Invariant 3 prevents this sequence: the store is down for a minute, nobody can write a heartbeat, and when the store
  * returns, every host declares all others dead.
  *
- * Owner: its users (`HeartbeatUser`) together. One fiber runs from the first `attach` until the last `detach`.
+ * Owner: the `HeartbeatUser`s together. One fiber runs from the first `attach` until the last `detach`.
  *
- * 1. With peers, the row is written five times per _timeout_, the silence after which a host counts as failed. Without
- *    peers, only the _renewal_ remains: one write a minute, from which tools see that the layer is alive.
+ * 1. With peers, the row is written five times within the hosts' timeout, the silence after which a host counts as
+ *    failed. Without peers, only the _renewal_ remains: one write a minute, from which tools see that the layer is
+ *    alive.
  * 2. A peer is live once it has been seen to write. The rows of crashed processes therefore have no effect on a layer
  *    that starts later.
  * 3. A peer's silence counts only the time between this layer's own successful heartbeats, and a long gap between two
  *    of them counts as little more than one interval. A store error restarts the count. A slow or unavailable store, or
- *    a freeze of this process, therefore expires no peer. Clocks are never compared across processes.
- * 4. The hosts of each tenant form a ring, and a heartbeat watches the rows of its _successors_: the next peer in each
- *    ring. It reads all peers' rows only if one of those watches has not fired, or if a peer is not yet live. A
- *    heartbeat is therefore normally one blind write, and hosts that fail together still expire together. If the
- *    backend limits its watches, a heartbeat reads its successors' rows instead: there, a watch costs that read and
- *    more.
- * 5. Every row that names the id counts as alive while the heartbeat runs. The layer therefore takes a new id whenever
- *    the store may hold such a row that no user wants: after a failed deletion, and after a restore or a failover of
- *    the store. Its users then write their rows again.
- * 6. Under a `TestClock`, heartbeats are dormant while the test writes nothing (`base/time/polling.ts`). After its last
- *    write, they continue just long enough for a failed layer to expire, and then all layers stop together. A dormant
- *    layer counts as alive.
- * 7. While the process's clock is _wrong_ (too far from the store's), the row says that the layer is _unready_ (alive,
- *    but unfit for traffic), and is written every `RETRY_MILLIS`.
+ *    a pause of this process, therefore expires no peer. Clocks are never compared across processes.
+ * 4. So that not every layer reads every row, the hosts of each tenant form a ring, and a layer watches only the next
+ *    peer in each ring, its _successor_. It reads all peers' rows only if one of those watches has not fired, or if a
+ *    peer is not yet live. A heartbeat therefore normally reads nothing, and hosts that fail together still expire
+ *    together. On a backend with `maxWatches`, a watch costs more than a read, so the layer reads its successors' rows.
+ * 5. A host that has stopped would look alive for as long as its registration names this heartbeat's id. The layer
+ *    therefore takes a new id whenever the store may have such a leftover row: after a failed deletion, and after a
+ *    restore or a failover. Its users then write their rows again.
+ * 6. A test that skips a month must not run a month of heartbeats. Under a `TestClock`, they are therefore _dormant_
+ *    while the test writes nothing (`base/time/polling.ts`). After its last write, they continue just long enough for a
+ *    failed layer to expire, and then all layers stop together. A dormant layer counts as alive.
+ * 7. While the process's clock is too far from the store's, the row says that the layer is `unready` (alive, but unfit
+ *    for traffic), and is written every `RETRY_MILLIS`.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -174,9 +175,10 @@ export class BackendHeartbeat {
   #loop: WatchLoop | undefined
   /** The id under which the store may have this layer's row. */
   #storedId: string | undefined
+  /** Counts the writes of the row. Peers detect a write by a change of this number. */
   #sequence = 0
   /** Set while the row reports a wrong clock. */
-  #wrongSinceMillis: number | undefined
+  #clockWrongSinceMillis: number | undefined
   /** The time between heartbeats. It is `Infinity` while no tenant has a second host. */
   #intervalMillis = Infinity
   /** The monotonic times of the last renewal and sweep. */
@@ -260,7 +262,7 @@ export class BackendHeartbeat {
     const peer = this.#peers.get(id)
     if (hasWritten && peer !== undefined && this.#isSuspect(id, peer)) {
       peer.isLive = true
-      restartCount(peer)
+      resetSilence(peer)
       for (const user of this.#users) user.onPeersRead?.()
     }
     if (isNew || shortensInterval) this.#loop?.wake()
@@ -306,7 +308,7 @@ export class BackendHeartbeat {
       stopClock?.()
       // The interruption cancels the watches of a commit in flight.
       fiber.interruptUnsafe()
-      this.#keepPeers(new Set())
+      this.#forgetPeersExcept(new Set())
       dormantUntil(this.#clock).delete(this.id)
       this.#loop = undefined
       this.#storedId = undefined
@@ -317,7 +319,7 @@ export class BackendHeartbeat {
     })
   }
 
-  #keepPeers(ids: ReadonlySet<string>): void {
+  #forgetPeersExcept(ids: ReadonlySet<string>): void {
     for (const [id, peer] of this.#peers) {
       if (ids.has(id)) continue
       this.#peers.delete(id)
@@ -329,7 +331,7 @@ export class BackendHeartbeat {
   #step(loop: WatchLoop): Effect.Effect<void> {
     const rings = Array.from(this.#users, (user) => user.ring?.() ?? []).filter((ring) => ring.length > 1)
     const members = rings.flat()
-    this.#keepPeers(new Set(members.map(({ heartbeat }) => heartbeat)))
+    this.#forgetPeersExcept(new Set(members.map(({ heartbeat }) => heartbeat)))
     const successors = new Set<string>()
     for (const ring of rings) {
       const successor = ring.find(({ heartbeat }) => this.#peers.has(heartbeat))
@@ -340,34 +342,37 @@ export class BackendHeartbeat {
     const hasPeers = this.#peers.size > 0
     const intervalMillis = Math.min(...timeouts) / HEARTBEATS_PER_TIMEOUT
     this.#intervalMillis = intervalMillis
-    const lingerMillis = hasPeers ? Math.max(...timeouts) + 2 * intervalMillis : LIVENESS_MILLIS
+    const dormantAfterMillis = hasPeers ? Math.max(...timeouts) + 2 * intervalMillis : LIVENESS_MILLIS
     const isRenewal = this.#now() - this.#renewedMillis >= RENEWAL_MILLIS
     const dormant = dormantUntil(this.#clock)
     if (dormant.get(this.id) === Infinity) dormant.set(this.id, this.#clock.currentTimeMillisUnsafe())
-    const reportsClock = this.#isClockWrong || this.#wrongSinceMillis !== undefined
-    return Effect.matchEffect(hasPeers || isRenewal || reportsClock ? this.#beat(successors) : Effect.void, {
-      onFailure: (error) => {
-        loop.pollAfter(Math.min(intervalMillis, RETRY_MILLIS), LIVENESS_MILLIS)
-        return logDebug("failed to write the heartbeat", error)
-      },
-      onSuccess: () =>
-        Effect.sync(() => {
-          if (isRenewal) {
-            this.#renewedMillis = this.#now()
-            for (const user of this.#users) user.onRenewal?.()
-          }
-          const pending = [...this.#peers].filter(([, peer]) => !peer.isLive)
-          const delays = pending.map(([id]) => Math.max(INITIAL_INTERVAL_MILLIS, this.silenceOf(id)))
-          if (reportsClock) delays.push(RETRY_MILLIS)
-          const renewalMillis = Math.ceil(this.#renewedMillis + RENEWAL_MILLIS - this.#now())
-          if (arePollsDormant(this.#clock, lingerMillis)) dormant.set(this.id, Infinity)
-          loop.pollAfter(Math.min(hasPeers ? intervalMillis : Infinity, renewalMillis, ...delays), lingerMillis)
-        })
-    })
+    const reportsClock = this.#isClockWrong || this.#clockWrongSinceMillis !== undefined
+    return Effect.matchEffect(
+      hasPeers || isRenewal || reportsClock ? this.#writeAndCheckPeers(successors) : Effect.void,
+      {
+        onFailure: (error) => {
+          loop.pollAfter(Math.min(intervalMillis, RETRY_MILLIS), LIVENESS_MILLIS)
+          return logDebug("failed to write the heartbeat", error)
+        },
+        onSuccess: () =>
+          Effect.sync(() => {
+            if (isRenewal) {
+              this.#renewedMillis = this.#now()
+              for (const user of this.#users) user.onRenewal?.()
+            }
+            const notYetLive = [...this.#peers].filter(([, peer]) => !peer.isLive)
+            const delays = notYetLive.map(([id]) => Math.max(INITIAL_INTERVAL_MILLIS, this.silenceOf(id)))
+            if (reportsClock) delays.push(RETRY_MILLIS)
+            const renewalMillis = Math.ceil(this.#renewedMillis + RENEWAL_MILLIS - this.#now())
+            if (arePollsDormant(this.#clock, dormantAfterMillis)) dormant.set(this.id, Infinity)
+            loop.pollAfter(Math.min(hasPeers ? intervalMillis : Infinity, renewalMillis, ...delays), dormantAfterMillis)
+          })
+      }
+    )
   }
 
   /** Writes the row, and checks the successors. It reads all peers' rows only if one of them may have failed. */
-  #beat(successors: ReadonlySet<string>): Effect.Effect<void, BackendError> {
+  #writeAndCheckPeers(successors: ReadonlySet<string>): Effect.Effect<void, BackendError> {
     const peers = [...this.#peers]
     const hasFired = new Set(peers.flatMap(([id, peer]) => peer.hasFired ? id : []))
     const usesWatches = this.#target.backend.maxWatches === undefined
@@ -389,7 +394,7 @@ export class BackendHeartbeat {
       return Effect.zipWith(sequences, isSweep ? sweep(tx) : Effect.void, (result) => ({ millis, ...result }))
     })
     const onError = ({ reason }: BackendError) => {
-      if (reason._tag !== "Conflict") peers.forEach(([, peer]) => restartCount(peer))
+      if (reason._tag !== "Conflict") peers.forEach(([, peer]) => resetSilence(peer))
     }
     const run = transact(this.#target, body, { workClass: "liveness", isPoll: true, onRetry: onError })
     const observed = Effect.tapError(run, (error) => Effect.sync(() => onError(error)))
@@ -417,21 +422,21 @@ export class BackendHeartbeat {
   }
 
   #write(tx: Attempt): void {
-    this.#wrongSinceMillis = this.#isClockWrong ? this.#wrongSinceMillis ?? tx.timeMillis : undefined
-    const sinceMillis = this.#wrongSinceMillis ?? this.unreadySinceMillis
+    this.#clockWrongSinceMillis = this.#isClockWrong ? this.#clockWrongSinceMillis ?? tx.timeMillis : undefined
+    const sinceMillis = this.#clockWrongSinceMillis ?? this.unreadySinceMillis
     const { id } = this
     const previous = this.#storedId
     if (previous !== undefined && previous !== id) rows.clear(tx, [Bytes.fromLatin1(previous)])
     this.#storedId = id
     this.#sequence++
-    const cause = this.#wrongSinceMillis === undefined ? "queries" as const : "clock" as const
+    const cause = this.#clockWrongSinceMillis === undefined ? "queries" as const : "clock" as const
     const unready = sinceMillis === undefined ? undefined : { unready: { ...identifyProcess(), sinceMillis, cause } }
     rows.set(tx, [Bytes.fromLatin1(id)], { sequence: this.#sequence, renewedMillis: tx.timeMillis, ...unready })
     tx.isAwaited = this.#peers.size > 0
   }
 }
 
-const restartCount = (peer: Peer): void => {
+const resetSilence = (peer: Peer): void => {
   if (peer.silence !== undefined) peer.silence = { ...peer.silence, countedMillis: 0 }
 }
 

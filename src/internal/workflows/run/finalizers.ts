@@ -1,20 +1,22 @@
 /**
- * Follows the compensations and finalizers of a run, so that an execution does not end while one of them has not
- * succeeded. Otherwise a refund that throws would leave a failed order charged, and nothing would show it.
+ * Keeps an execution from ending while one of its compensations has not succeeded. Otherwise a refund that throws would
+ * leave a failed order charged, and nothing would show it. Effect stores a compensation as a finalizer of a scope, so
+ * this module follows all finalizers.
  *
- * A _run_ is one pass of a process through the workflow's function. Effect stores a compensation as a finalizer of a
- * scope, so both are called _finalizers_ here. A finalizer _crashes_ if one of its activities throws, and that activity
- * is then tried again. It _dies_ if it fails in any other way, and the remaining finalizers then run. Either stops the
- * execution, until an operator _gives up_ the finalizer with `workflows give-up`.
+ * A finalizer can fail in three ways. Each stops the execution, with a message that names the finalizer:
  *
- * An activity has _expired_ if it is due to be repeated although the provider may have forgotten its idempotency key. It
- * then does not run, and stops the execution too, until an operator gives its finalizer up or forces a `resume`.
+ * - It _crashes_: one of its activities throws. That activity is tried again.
+ * - It _dies_: it fails in any other way. The remaining finalizers still run.
+ * - One of its activities _expires_: it is due to be repeated so late that the system that it calls (the provider) may
+ *   have forgotten its idempotency key. It does not run, unless an operator forces a `resume`.
+ *
+ * An operator can let the execution go on without a failed finalizer, with `workflows give-up`.
  *
  * Owner: the run. Its replay finds the earlier deaths again, so only the names of the failed finalizers are stored.
  *
  * 1. The exit of a finalizer never changes the result of its execution or activity.
- * 2. An operator gives up only the finalizers that a stop has named. That also replaces the run, so the names that are
- *    given up never change during a run.
+ * 2. An operator can give up only the finalizers that the message has named. The execution then continues in a new run,
+ *    so the names that are given up never change during a run.
  * 3. A finalizer that is given up starts no further activity, child or other call, because the operator may have done its work
  *    by hand.
  * 4. A finalizer that an activity has registered exists only while that activity runs, and an interrupt can keep the
@@ -149,7 +151,7 @@ export class Finalizers {
   readonly #crashes = new Set<Failure>()
   readonly #expiries = new Set<Expiry>()
   /** Number of activities that do not end, because one of their own finalizers has died. */
-  #heldCount = 0
+  #blockedActivityCount = 0
 
   constructor(run: Run) {
     this.#run = run
@@ -160,7 +162,10 @@ export class Finalizers {
     return listGivenUp(this.#run.history.get(UNSETTLED))
   }
 
-  /** The names of the failed finalizers whose activities have not run again. It is final once the execution ends. */
+  /**
+   * The names of the failed finalizers that will never run, because the activity that registered them has not run again
+   * (invariant 4). The list is final once the execution ends.
+   */
   get dropped(): ReadonlyArray<string> {
     const failed = [...this.#run.history.entries].filter(([key]) => key.startsWith(`["value","${FAILED_PREFIX}`))
     return failed.map(([, { value }]) => value as string).filter((name) => !this.givenUp.includes(name))
@@ -171,19 +176,22 @@ export class Finalizers {
     return this.givenUp.some((name) => name === fitToKey(nameOf(finalizer)) || name === fitToKey(finalizer.place))
   }
 
-  /** Makes the call `key`, unless its finalizer is given up and the replay need not reach the call. */
+  /**
+   * Runs `call`, the wait for the event `key`, such as the end of an activity. In a finalizer that is given up it dies
+   * instead, unless the history has recorded that wait, which the replay must then reach.
+   */
   unlessGivenUp(key: string, call: Effect.Effect<void>): Effect.Effect<void> {
     return Effect.withFiber((fiber) => {
       const finalizer = fiber.getRef(CurrentFinalizer)
       if (finalizer === undefined) return call
-      this.#noteScopedWork()
+      this.#noteCompensationBegan()
       return this.isGivenUp(finalizer) && !this.#run.loop.isMarked(key) ? dieAsGivenUp : call
     })
   }
 
   /** Whether the finalizers keep the execution from going on. Deaths do so once the remaining finalizers have run. */
   get isStuck(): boolean {
-    const waitingCount = this.#crashes.size + this.#expiries.size + this.#heldCount
+    const waitingCount = this.#crashes.size + this.#expiries.size + this.#blockedActivityCount
     return waitingCount > 0 || (this.#deaths.length > 0 && this.#run.exit !== undefined)
   }
 
@@ -232,9 +240,9 @@ export class Finalizers {
   holdIfDead(own: ReadonlyArray<Finalizer>): Effect.Effect<void> {
     if (own.every((finalizer) => finalizer.cause === undefined || this.isGivenUp(finalizer))) return Effect.void
     return Effect.acquireUseRelease(
-      Effect.sync(() => this.#heldCount++),
+      Effect.sync(() => this.#blockedActivityCount++),
       () => this.#run.loop.wait("dead finalizer", { kind: "manual", isOrdered: false }),
-      () => Effect.sync(() => this.#heldCount--)
+      () => Effect.sync(() => this.#blockedActivityCount--)
     )
   }
 
@@ -269,7 +277,7 @@ export class Finalizers {
    * Notes that compensations have begun, if a finalizer of a failed function makes a call. A finalizer of the function's own
    * scope, as from `Effect.acquireRelease`, may refund too, and an operator's retry would then ship the order unpaid.
    */
-  #noteScopedWork(): void {
+  #noteCompensationBegan(): void {
     const { functionExit, loop } = this.#run
     if (!loop.hasEnded || functionExit?._tag !== "Failure" || loop.marks.noted.has(COMPENSATION)) return
     loop.note(COMPENSATION)

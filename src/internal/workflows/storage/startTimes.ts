@@ -1,7 +1,10 @@
 /**
- * Gives the executions of one id different start times, by which `elementOwnership.ts` tells them apart. The clock does that,
- * unless an execution is started, removed and started again within a millisecond, as under a `TestClock`. A process
- * therefore remembers the start times that it has retired in the current millisecond, and adds a fraction to the next one.
+ * Gives each execution of one id a different start time. An id can be removed and started again, and only the start
+ * time then keeps the new execution from receiving a `DurableQueue` result of the old one (`elementOwnership.ts`).
+ *
+ * The clock is enough, unless both start in the same millisecond, as under a `TestClock`. A process therefore remembers
+ * the start times of the executions that it has removed (_retired_) in this millisecond, and adds a fraction to the
+ * next.
  */
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"

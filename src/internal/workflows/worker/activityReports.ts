@@ -1,17 +1,21 @@
 /**
- * Stores which activities are in progress, so that tools can show where an execution is, and which activity may have
- * caused a _lost run_: one whose lease expired, as in a crash. This needs commits of its own. The commit of a step
- * cannot name the next activity, because the function sees a result only after that commit.
+ * Stores which activities of an execution are in progress. The history has only those that have ended, so tools could
+ * not otherwise show where a slow execution is, or which activity keeps crashing its process. Such a _report_ needs a
+ * commit of its own: the function starts its next activity only after the previous result has committed.
+ *
+ * A report is in the execution's row of `Waits`, which otherwise says what a suspended execution waits for.
  *
  * Owner: the worker's scope.
  *
- * 1. An activity that ends within `REPORT_MILLIS` is not reported, and so costs nothing. The reports of all runs of a worker
- *    share one commit in that time, and no run waits for it.
- * 2. A run that follows a lost run reports each activity before it begins, because that activity may crash the process.
- * 3. A report checks the run's lease, and whatever ends a run clears the row. A report therefore never outlives its execution.
- *    A stop after lost runs keeps the report, so that a retry can name those activities.
- * 4. The end of an activity is not reported. Readers leave out an activity whose step has been recorded.
- * 5. A report also stores the activity that keeps failing, as a suspension does. That row stays when the execution wakes.
+ * 1. An activity that ends within `REPORT_MILLIS` is not reported, and so costs nothing. The reports of all runs of a
+ *    worker share one commit in that time, and no run waits for it.
+ * 2. If the previous run was _lost_ (its lease expired, as in a crash), each activity is reported before it begins,
+ *    because it may crash the process again.
+ * 3. A report is written only under the run's lease, and whatever ends a run clears it, so it never outlives its
+ *    execution. If too many lost runs stop the execution, the report stays, so that a retry can name the activities.
+ * 4. The end of an activity is not reported. Readers leave out an activity whose result is in the history.
+ * 5. With a report, the activity that keeps failing is stored too, in a row of its own. A suspension also writes that
+ *    row, and it stays when the execution wakes.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -70,7 +74,7 @@ export const findOldestActivities = (runs: ReadonlySet<Run>) => {
 export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, active: ReadonlySet<Run>) {
   const request = yield* Latch.make()
   const stored = new WeakMap<Lease, { reports: ReadonlyArray<Report>; failing: FailingActivity | undefined }>()
-  const collect = ({ calls, lease, now }: Run): ReadonlyArray<Report> =>
+  const reportsOf = ({ calls, lease, now }: Run): ReadonlyArray<Report> =>
     [...calls.open].flatMap(({ progressAt, startedAt, wait }): Array<Report> => {
       const path = fromEventKey(wait.key)
       if (path[0] !== "step") return []
@@ -87,13 +91,13 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
     if (retries.hasHadFailing && loop.isCaughtUp && (last === undefined || last.failing !== retries.failing)) {
       return true
     }
-    const shown = last?.reports.filter(([kind, name, attempt]) => !run.history.get([kind, name, attempt]))
-    return JSON.stringify(shown ?? []) !== JSON.stringify(collect(run))
+    const notEnded = last?.reports.filter(([kind, name, attempt]) => !run.history.get([kind, name, attempt]))
+    return JSON.stringify(notEnded ?? []) !== JSON.stringify(reportsOf(run))
   }
   const writeOne = Effect.fnUntraced(function*(tx: Attempt, run: Run) {
     const { lease } = run
     const isHeld = yield* lease.isHeldIn(tx)
-    const reports = collect(run)
+    const reports = reportsOf(run)
     const { failing } = run.retries
     run.hasReported = true
     if (isHeld) writeWaits(tx, run.address, reports, failing)

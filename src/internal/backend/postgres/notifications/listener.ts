@@ -1,19 +1,16 @@
 /**
- * The LISTEN connection, which receives notifications of commits by other processes.
+ * Learns of the commits of other processes through PostgreSQL's LISTEN, so that a watch fires without polling. A
+ * notification names a _partition_ (normally one tenant), and has a summary of the keys that the commit wrote.
  *
- * It passes them to the watches, so that a waiter wakes without polling. A notification names a _partition_ (normally
- * one tenant), and has a _write summary_ of the keys that were written. Notifications can stop without an error: a
- * pooler accepts LISTEN, takes the session away, and no commit is reported. The listener therefore tests its
- * connection, and lets the watches poll while it does not work.
+ * Notifications can stop without an error: a pooler accepts LISTEN, takes the session away, and no commit is reported.
+ * The listener therefore tests its connection, and lets the watches poll while it does not work.
  *
  * Owner: the backend layer. The connection is opened for the first watch and reopened whenever it is lost.
  *
- * 1. A connection is used once a probe notification, sent by this backend layer through another connection, has
- *    arrived. The probe is needed because a pooler may accept LISTEN and never deliver notifications.
- * 2. A payload starts with the id of the partition's advisory lock, which serves as its name. The notification of a
- *    commit continues with the previous version, the commit version, the write summary and a signature. Any other
- *    payload, except for an announcement of subscribers, asks the listener to poll the _conflict log_, the table of
- *    recent commits.
+ * 1. A connection is used once a _probe_ has arrived: a test notification, sent through another connection.
+ * 2. A payload starts with the id of the partition's advisory lock, which serves as its name. `COMMIT_PAYLOAD` and
+ *    `ANNOUNCEMENT_PAYLOAD` show how it continues. Any other payload makes the watches poll the table of recent
+ *    commits.
  * 3. Every user of the database can send notifications. The signature is the HMAC of the rest of the payload
  *    (`hmac.ts`), so only users of the store can report a commit.
  * 4. The connection is checked periodically by one query, which reads the versions of all watched partitions. If that
@@ -21,7 +18,7 @@
  * 5. While a response or a probe is overdue, no partition counts as listening, so the watches poll. If it does not
  *    arrive, the connection is replaced. Each period without notifications is logged once.
  * 6. A busy process may send one notification for several commits, which would delay _subscribers_: application code
- *    that follows changes as a stream. While their watches fire, the listener sends an _announcement_ on the
+ *    that follows changes as a stream. While their watches fire, the listener therefore announces them on the
  *    partition's channel. Other backend layers that listen then notify of every commit (`notifier.ts`). A lost or
  *    forged announcement affects only speed.
  */
@@ -108,7 +105,7 @@ export interface ListenerOptions {
   readonly execute: (statement: Statement) => Promise<unknown>
   readonly summaries: SummaryCodec
   readonly watches: () => WatchRegistry
-  /** Called for each notification of a subscribed partition. */
+  /** Called for each notification of a watched partition. */
   readonly onNotification: () => void
   readonly log: DriverLog
 }
@@ -140,12 +137,12 @@ const failSession = (session: Session, cause: unknown): void => {
 export class NotificationListener {
   readonly #storeId: string
   readonly #options: ListenerOptions
-  /** The subscribed partitions by lock id, and their channels. */
+  /** The watched partitions by lock id, and their channels. */
   readonly #partitions = new Map<string, Partition>()
   readonly #channels = new Map<Partition, string>()
-  /** The times of the latest announcements that this listener has sent and received. */
-  readonly #sentAtMillis = new Map<Partition, number>()
-  readonly #receivedAtMillis = new Map<Partition, number>()
+  /** The times of the latest announcements of subscribers that this listener has sent and received. */
+  readonly #announcedMillis = new Map<Partition, number>()
+  readonly #heardAnnouncementMillis = new Map<Partition, number>()
   readonly #id = randomUUID()
   #session: Session | undefined
   #isStarted = false
@@ -159,7 +156,7 @@ export class NotificationListener {
     this.#options = options
   }
 
-  subscribe(partition: Partition): void {
+  addPartition(partition: Partition): void {
     const lockId = partitionLockId(this.#storeId, partition)
     this.#partitions.set(String(lockId), partition)
     this.#channels.set(partition, channelName(lockId))
@@ -168,26 +165,26 @@ export class NotificationListener {
   }
 
   /** Forgets a partition. The connection keeps listening on its channel, because there are only a few. */
-  unsubscribe(partition: Partition): void {
+  removePartition(partition: Partition): void {
     this.#partitions.delete(String(partitionLockId(this.#storeId, partition)))
     this.#channels.delete(partition)
-    this.#sentAtMillis.delete(partition)
-    this.#receivedAtMillis.delete(partition)
+    this.#announcedMillis.delete(partition)
+    this.#heardAnnouncementMillis.delete(partition)
   }
 
   /** Tells other processes that the partition's commits have subscribers in this one. */
   announceSubscribers(partition: Partition): void {
     const now = performance.now()
-    if (now - (this.#sentAtMillis.get(partition) ?? -Infinity) < ANNOUNCE_INTERVAL_MILLIS) return
-    this.#sentAtMillis.set(partition, now)
+    if (now - (this.#announcedMillis.get(partition) ?? -Infinity) < ANNOUNCE_INTERVAL_MILLIS) return
+    this.#announcedMillis.set(partition, now)
     const statement = notifyStatement(partitionLockId(this.#storeId, partition), ` subscribers ${this.#id}`)
-    this.#options.execute(statement).catch(() => this.#sentAtMillis.delete(partition))
+    this.#options.execute(statement).catch(() => this.#announcedMillis.delete(partition))
   }
 
   /** Returns whether another process has recently announced subscribers. */
   hasSubscribers(partition: Partition): boolean {
-    const receivedAtMillis = this.#receivedAtMillis.get(partition)
-    return receivedAtMillis !== undefined && performance.now() - receivedAtMillis < 2 * ANNOUNCE_INTERVAL_MILLIS
+    const heardMillis = this.#heardAnnouncementMillis.get(partition)
+    return heardMillis !== undefined && performance.now() - heardMillis < 2 * ANNOUNCE_INTERVAL_MILLIS
   }
 
   isListening(partition: Partition): boolean {
@@ -240,7 +237,7 @@ export class NotificationListener {
         this.#onFailure(session.failure)
       })
       this.#run(async () => {
-        await this.#expect(session, connection.query(`LISTEN ${PROBE_CHANNEL}`))
+        await this.#awaitInTime(session, connection.query(`LISTEN ${PROBE_CHANNEL}`))
         await this.#probe(session)
         await this.#listen(session)
         this.#hasWarned = false
@@ -274,8 +271,10 @@ export class NotificationListener {
       })
   }
 
-  /** Waits for a response or a probe. With two timers, a freeze of this process cannot exhaust the wait. */
-  async #expect<A>(session: Session, arrival: Promise<A>): Promise<A> {
+  /**
+   * Waits for a response or a probe, by invariant 5. With two timers, a pause of this process cannot use up the wait.
+   */
+  async #awaitInTime<A>(session: Session, arrival: Promise<A>): Promise<A> {
     if (session.connection.isLost) return arrival
     session.timer = setTimeout(() => {
       session.isOverdue = true
@@ -300,7 +299,7 @@ export class NotificationListener {
       session.probe = { payload, resolve }
     })
     await this.#options.execute(notify([PROBE_CHANNEL, payload]))
-    await this.#expect(session, arrival)
+    await this.#awaitInTime(session, arrival)
     session.probe = undefined
   }
 
@@ -308,7 +307,7 @@ export class NotificationListener {
   async #listen(session: Session): Promise<void> {
     const missing = new Set([...this.#channels.values()].filter((channel) => !session.channels.has(channel)))
     if (missing.size === 0) return
-    await this.#expect(session, session.connection.query(...Array.from(missing, (channel) => `LISTEN ${channel}`)))
+    await this.#awaitInTime(session, session.connection.query(...Array.from(missing, (channel) => `LISTEN ${channel}`)))
     for (const channel of missing) session.channels.add(channel)
     for (const [partition, channel] of this.#channels) {
       if (missing.has(channel)) this.#options.watches().of(partition)?.poll()
@@ -321,7 +320,7 @@ export class NotificationListener {
     // The repeated LISTEN has no effect, except that `pg_stat_activity` keeps showing what the session is for.
     const listen = { text: `LISTEN ${[...channels].at(-1) ?? PROBE_CHANNEL}`, values: [] }
     const execute: Execute = (statements) =>
-      this.#expect(session, connection.execute([LIMIT_LOCK_WAIT, ...statements, listen]))
+      this.#awaitInTime(session, connection.execute([LIMIT_LOCK_WAIT, ...statements, listen]))
     const watches = this.#options.watches()
     try {
       const hasUnreportedCommit = await watches.check(execute)
@@ -344,7 +343,7 @@ export class NotificationListener {
     const [, announcer] = ANNOUNCEMENT_PAYLOAD.exec(payload) ?? []
     if (announcer === this.#id) return
     if (announcer !== undefined) {
-      this.#receivedAtMillis.set(partition, performance.now())
+      this.#heardAnnouncementMillis.set(partition, performance.now())
       return
     }
     this.#options.onNotification()

@@ -79,8 +79,8 @@ export interface WatchRegistryOptions {
   ) => Promise<{ readonly newestVersion: bigint; readonly events: ReadonlyArray<CommitEvent> | undefined }>
   /** The listener calls `poll` whenever its LISTEN takes effect, and `startFrequentChecks` when it stops working. */
   readonly listener: {
-    readonly subscribe: (partition: Partition) => void
-    readonly unsubscribe: (partition: Partition) => void
+    readonly addPartition: (partition: Partition) => void
+    readonly removePartition: (partition: Partition) => void
     readonly isListening: (partition: Partition) => boolean
     readonly check: () => void
     /**
@@ -356,7 +356,7 @@ export class WatchRegistry {
       watches = new PartitionWatches(partition, this.#options, () => this.startFrequentChecks())
       this.#partitions.set(partition, watches)
       this.#checkTimer ??= runClean(() => setInterval(() => this.#onCheckInterval(), CHECK_INTERVAL_MILLIS))
-      this.#options.listener.subscribe(partition)
+      this.#options.listener.addPartition(partition)
     }
     watches.arm(request, baseVersion, ownVersion)
   }
@@ -440,7 +440,7 @@ export class WatchRegistry {
       watches.unusedIntervals = watches.hasWatches ? 0 : watches.unusedIntervals + 1
       if (watches.unusedIntervals <= MAX_UNUSED_INTERVALS) continue
       this.#partitions.delete(partition)
-      this.#options.listener.unsubscribe(partition)
+      this.#options.listener.removePartition(partition)
     }
     this.#options.listener.check()
   }

@@ -1,11 +1,15 @@
 /**
- * Sends messages to a server that has an instance in this process, for a handle, a host or a guest. A direct message is
- * one that bypasses the queue: it goes to a batcher (`core/inline/directBatch.ts`), which runs its handler here. It is
- * an inline call, which runs only if the queue is empty, or an out-of-band message (priority or info), which overtakes
- * the queue.
+ * Sends a message to a server whose handlers are in this process, and waits for the reply. Such a message need not go
+ * through the stored queue, which takes two transactions. It can be _direct_, and run here in one:
+ *
+ * - An inline call runs only if the queue is empty, and is enqueued otherwise.
+ * - An out-of-band message (priority or info) overtakes the queue.
+ *
+ * Concurrent transactions on one server would conflict, so a direct message goes to a `DirectBatcher`, which runs the
+ * waiting messages together.
  *
  * 1. Inline calls and out-of-band messages run in fibers that the server's scope waits for. The caller only awaits the
- *    result, which is reported once per message.
+ *    result, which is reported once per message. A caller that gives up therefore interrupts no handler.
  * 2. When the server stops, every waiting call fails. A reply that commits together with the stop takes precedence.
  */
 import * as Effect from "effect/Effect"
@@ -40,7 +44,7 @@ import * as Replies from "./replyCodec.ts"
 import type { OwnerRoute } from "./route.ts"
 import { inSendSpan } from "./sendSpan.ts"
 
-/** Sends a call to a server that runs in this process, and returns its decoded reply. */
+/** Sends a call in the way that `route.ts` has chosen for it, and returns its decoded reply. */
 export const sendOnRoute = (
   server: ServerInstance,
   route: OwnerRoute,
@@ -81,7 +85,7 @@ const deliverDirect = (batcher: DirectBatcher, call: PendingCall): EncodedReply 
   return reply
 }
 
-/** Continues a call for which its batcher has a result. */
+/** Returns the reply to a call that the batcher is done with. It may have been handled, or still need the queue. */
 const replyAfter = (batcher: DirectBatcher, call: PendingCall, progress: MessageProgress): EncodedReply => {
   const { server } = batcher
   switch (progress._tag) {
@@ -141,13 +145,13 @@ const toDirectMessage = (
     return { input, data }
   })
 
-/** Runs `effect`, or fails immediately if the handle has stopped. */
+/** Runs `effect`, or fails immediately if the server has stopped in this process. */
 const failIfEnded = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
   Effect.suspend((): Effect.Effect<A, E | PriorityError> => isEnded(server) ? failWithStop(server) : effect)
 
 /**
- * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
- * that the server was killed. The call is already over, so it waits only briefly, for a store that responds.
+ * Checks whether the server still exists when a call times out. With `consume: false`, this process has no other way to
+ * notice that the server was killed. The call is already over, so it waits only briefly, for a store that responds.
  */
 const detectKillOnTimeout = (server: ServerInstance, effect: Effect.Effect<unknown, unknown>) => {
   if (server.options.consume) return effect

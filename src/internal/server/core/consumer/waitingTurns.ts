@@ -1,12 +1,14 @@
 /**
- * Keeps calls fast when the batches (turns) of many started servers wait for a busy store. A batch waits in a work
- * class, `call` or `background`, which its consumer must guess, because a watch does not say what was enqueued. A call
- * could therefore wait behind the casts of all other servers.
+ * Keeps calls fast when many started servers wait for a busy store. A consumer's _turn_, the transaction for its next
+ * batch, then waits for a slot with one of two priorities: `call` if a caller awaits a reply, and otherwise
+ * `background`. The consumer must guess which, because a watch does not say what was enqueued. A call could therefore
+ * wait behind the casts of all other servers.
  *
- * This module corrects the class by looking for a waiting marker, the stored key of a caller who awaits a reply. A host
- * does not need that, because it learns of callers from its notifications.
+ * This module corrects the guess while the turn waits. Each caller who awaits a reply has stored a key in
+ * `WaitingMarkers`, so a server with such a key gets the higher priority. A host does not need this, because its
+ * notifications say whether a caller waits.
  *
- * Owner: the tenant layer. One transaction reads the waiting markers of many servers, and none runs unless turns wait.
+ * Owner: the tenant layer. One transaction reads the keys of many servers, and none runs unless turns wait.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -21,7 +23,7 @@ import type { ServerInstance } from "../instance/instance.ts"
 
 const SERVERS_PER_READ = 512
 
-const classify = Effect.fnUntraced(function*(tenant: TenantRuntime, servers: ReadonlyArray<ServerInstance>) {
+const correctPriorities = Effect.fnUntraced(function*(tenant: TenantRuntime, servers: ReadonlyArray<ServerInstance>) {
   const turns = servers.flatMap(({ keys, waitingTurn: slot }) => slot?.isWaiting === true ? [{ keys, slot }] : [])
   if (turns.length === 0) return
   const read = (tx: Attempt) =>
@@ -38,7 +40,7 @@ const classify = Effect.fnUntraced(function*(tenant: TenantRuntime, servers: Rea
   }
 })
 
-const classifierOf = memoize((tenant: TenantRuntime) =>
+const correctionsOf = memoize((tenant: TenantRuntime) =>
   new Coalescer<ServerInstance>({
     component: "replies",
     name: "finding the servers for which callers wait",
@@ -46,12 +48,12 @@ const classifierOf = memoize((tenant: TenantRuntime) =>
     scope: tenant.scope,
     batchSize: SERVERS_PER_READ,
     isDelayed: true,
-    run: (servers) => classify(tenant, servers)
+    run: (servers) => correctPriorities(tenant, servers)
   })
 )
 
-/** Records that a server's turn waits for its slot on the store. */
+/** Records that a server's turn waits for its slot on the store, and requests a check of its priority. */
 export const recordWaitingTurn = (server: ServerInstance, slot: StoreSlot): void => {
   server.waitingTurn = slot
-  if (!server.runsOnHostOrGuest && slot.workClass !== "retry") classifierOf(server.tenant).add(server)
+  if (!server.runsOnHostOrGuest && slot.workClass !== "retry") correctionsOf(server.tenant).add(server)
 }

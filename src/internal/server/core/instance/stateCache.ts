@@ -1,14 +1,18 @@
 /**
- * Caches the records of servers (header and decoded state) between transactions, so that a message need not read and
- * decode the state again. A running server, or instance, holds its entry. `callTx` uses the same entry, or creates one
- * that no instance holds.
+ * Caches each server's _record_, its header and decoded state, between transactions, so that a message need not read
+ * and decode the state again.
  *
- * Owner: the tenant layer. An instance that holds an entry closes it when it stops.
+ * A server that runs in this process (an instance) _holds_ its entry: an eviction empties that entry, but leaves it in
+ * the cache. `callTx` can also change a server that does not run here. It then adds an entry that nobody holds.
  *
- * 1. A record can be out of date. `record.ts` uses its state only if the stored header has its version.
- * 2. A record is given only to the definition whose schema has decoded it.
- * 3. Entries count in the process's budget (`base/memory/cacheBudget.ts`). An eviction closes an entry that no instance holds.
- * 4. Each instance of a server holds an entry of its own, and `callTx` uses the entry of the newest instance.
+ * Owner: the tenant layer. An instance removes its entry from the cache (`close`) when it stops.
+ *
+ * 1. A record can be out of date, because other processes write the server too. `record.ts` therefore uses its state
+ *    only if the stored header has its version.
+ * 2. A record is given only to the definition whose schema has decoded it, because another could decode it differently.
+ * 3. Entries count in the process's budget (`base/memory/cacheBudget.ts`). An eviction removes an entry that nobody
+ *    holds.
+ * 4. If a server has several instances, each holds an entry of its own, and `callTx` uses that of the newest.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -23,30 +27,29 @@ import * as StateCodec from "../../state/codec.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { OutdatedState, type ServerRecord } from "../../storage/state.ts"
 
-/** What the eviction of a hosted server frees besides its state: its keys and its activation. */
-const ENTRY_BYTES = 5_000
+/** What the eviction of a hosted server frees besides its state: its keys and the host's objects for running it. */
+const HOSTED_SERVER_BYTES = 5_000
 
-/** The share by which a state's stored size must change before all its parts are measured again. */
-const REMEASURE_SHARE = 1 / 8
+/** The fraction by which a state's stored size must change before all its parts are measured again. */
+const REMEASURE_FRACTION = 1 / 8
 
 /** The assumed ratio of heap to stored size for the encoded result of a migration. */
-const DRAFT_FACTOR = 10
+const MIGRATED_HEAP_RATIO = 10
 
 export type CachedState = Readonly<Pick<StateEntry, "definition" | "keys" | "record" | "isContended">>
 
 /** Runs after an eviction has dropped the record of a server. */
 type OnEvicted = (keys: ServerKeys) => void
 
-/** The cached record of one server. Until the entry is opened, it is private and is not counted. */
+/** The cached record of one server. It is in the cache and in the budget only from `open` until `close`. */
 export class StateEntry {
   readonly definition: Definition
   readonly keys: ServerKeys
   record: ServerRecord | undefined = undefined
-  /** Whether the latest load found the record out of date. */
+  /** Whether the latest load found the record out of date, which suggests that the server has another writer. */
   isContended = false
   #entries: Entries | undefined
-  /** This entry's registration in the process's memory budget. */
-  #share: CacheEntry<StateEntry> | undefined
+  #budgetEntry: CacheEntry<StateEntry> | undefined
   #onEvicted: OnEvicted | undefined
   #measuredSize = 0
   #measuredBytes = 0
@@ -70,12 +73,12 @@ export class StateEntry {
     entries.set(this.keys.prefixString, this)
     this.#entries = entries
     this.#onEvicted = onEvicted
-    this.#share = new CacheEntry<StateEntry>(budget, this, StateEntry.#evict)
+    this.#budgetEntry = new CacheEntry<StateEntry>(budget, this, StateEntry.#evict)
   }
 
   close(): void {
-    this.#share?.remove()
-    this.#share = undefined
+    this.#budgetEntry?.remove()
+    this.#budgetEntry = undefined
     if (this.#entries?.get(this.keys.prefixString) === this) this.#entries.delete(this.keys.prefixString)
   }
 
@@ -95,7 +98,7 @@ export class StateEntry {
 
   /** Counts the entry in the budget as the most recently used. That can evict it. */
   recordUse(): void {
-    this.#share?.use(this.#estimateRecord() + (this.keys.isDefinitionHosted ? ENTRY_BYTES : 0))
+    this.#budgetEntry?.use(this.#estimateRecord() + (this.keys.isDefinitionHosted ? HOSTED_SERVER_BYTES : 0))
   }
 
   static #evict(entry: StateEntry): void {
@@ -107,10 +110,10 @@ export class StateEntry {
   #estimateRecord(): number {
     if (this.record?.stored === undefined) return 0
     const { header, state, stored } = this.record
-    if (Math.abs(stored.size - this.#measuredSize) > REMEASURE_SHARE * this.#measuredSize) {
+    if (Math.abs(stored.size - this.#measuredSize) > REMEASURE_FRACTION * this.#measuredSize) {
       this.#measuredSize = stored.size
       this.#measuredBytes = stored instanceof OutdatedState
-        ? valueBytes(state, stored.size) + DRAFT_FACTOR * stored.size
+        ? valueBytes(state, stored.size) + MIGRATED_HEAP_RATIO * stored.size
         : StateCodec.heapBytes(stored)
     }
     return this.#measuredBytes + (header.packedState?.length ?? 0)

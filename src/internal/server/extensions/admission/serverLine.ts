@@ -1,7 +1,11 @@
 /**
- * A line is the calls of a tenant layer to one server: those that wait for admission, and those that were sent. It
- * sends a call when the server's own limit allows it, and it has a permit from each of two shared limits, that of the
- * definition's hosts and that of the process. Waiting by server keeps one busy server from starving the others.
+ * Holds back this process's calls to one server during an overload, so that they do not fill its queue and all time
+ * out. The calls wait in memory, in the server's _line_. Each server has its own, so a busy one cannot starve the
+ * others.
+ *
+ * A call is _admitted_ (sent) when three limits on calls in progress allow it. The line keeps the server's own limit.
+ * The other two are shared with other lines, and give out permits: one protects the hosts of the server's definition,
+ * and one protects this process. A waiting call is an `Applicant`, and a sent one has a `Ticket` with its permits.
  *
  * Owner: the definition's `Admission`, which drops a line that has no calls.
  *
@@ -14,7 +18,7 @@
  *    behind all the less urgent work of the process.
  * 5. The server has a separate limit for calls that may lock, which starts much lower. They share no batch, and a burst is
  *    sent before any answer shows how long the locked handler takes. While they wait for that limit, the other calls
- *    overtake them, which is the only exception to (1).
+ *    overtake them, which is the only exception to invariant 1.
  */
 import { LinkedList, type ListNode } from "../../../base/collections/linkedList.ts"
 import { AdaptiveLimit, type LimitPolicy } from "../../../base/scheduling/adaptiveLimit.ts"
@@ -25,12 +29,13 @@ import type { Applicant } from "./applicant.ts"
 import { CALL_POLICY, type HostLoad } from "./hostLoad.ts"
 import { type Permits, type ProcessLoad, type ServerCalls, Ticket } from "./ticket.ts"
 
-/** The maximum lets one full batch wait while another runs. */
+/** The server's own limit. Its maximum lets one full batch wait while another runs. */
 const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
 
 /**
- * Eight locked handlers of 500 ms end within the default timeout. A handler of seconds leaves time for no call ahead. The
- * limit grows for longer than the other, so that it makes up for its low start if the handler takes a few milliseconds.
+ * The limit starts at 8, because eight locked handlers of 500 ms end within the default timeout. It can fall to 1, for
+ * a handler that takes seconds. It grows for longer than the other limit, to make up for its low start if the handler
+ * takes a few milliseconds.
  */
 const LOCKING_POLICY: LimitPolicy = { ...SERVER_POLICY, min: 1, initial: 8, fastFraction: 0.6 }
 
@@ -204,7 +209,7 @@ export class ServerLine implements ServerCalls {
     return this.#request.host !== next || this.#request.urgency < (this.#mostUrgent?.urgency ?? 0)
   }
 
-  /** Returns the call that is next by (1) and (5), if the server's limits allow it. */
+  /** Returns the call that is next by invariants 1 and 5, if the server's limits allow it. */
   #nextCall(): Applicant | undefined {
     const locking = this.#locking.waiting.first
     const other = this.#ordinary.waiting.first
@@ -234,7 +239,7 @@ export class ServerLine implements ServerCalls {
     return request as Permits
   }
 
-  /** Takes permits without waiting, even beyond the shared limits, for the calls that follow the first one (3). */
+  /** Takes permits without waiting, even beyond the shared limits, for the calls after the first (invariant 3). */
   #takePermits({ source, workClass }: Applicant, host: HostLoad): Permits {
     const weight = weightAt(this.#nextPosition)
     const hostPermit = host.pool.overdraw(source, workClass, weight)

@@ -1,9 +1,11 @@
 /**
- * Decides which transactions join the _common list_, a wait list that belongs to no object (`reservation.ts`). Those in it
- * share one commit instead of making many small ones, and their process alternates with the other processes as a whole.
+ * Transactions that write the same server (an _object_) wait in that object's list, and those that have waited share
+ * one commit (`reservation.ts`). If many objects are contended, that still makes many small commits. The _common list_
+ * is one more wait list, for transactions on any objects. Those in it share one commit, and their process takes turns
+ * with the other processes as a whole. This module decides which transactions join it.
  *
- * A transaction on one object joins if that object is busy and has recently had a conflict. One on several objects joins
- * if either holds for one of them.
+ * A transaction on one object joins if the object is busy (several transactions waited for it a moment ago) and has
+ * recently had a conflict. One on several objects joins if either holds for one of them.
  *
  * A slow transaction would delay all others in the list, so two rules keep it out:
  *
@@ -20,8 +22,11 @@ import { hadConflict, RECENT_MILLIS, type WaitList } from "./waitLists.ts"
 /** The id of the common list. */
 export const COMMON = ""
 
-/** The reads of a shared commit's member are prefetched, so one that takes this long does something slow besides. */
-const SLOW_MEMBER_MILLIS = 25
+/**
+ * The reads of a transaction that shares a commit are prefetched, so one that takes this long is slow for another
+ * reason.
+ */
+const SLOW_SHARED_MILLIS = 25
 
 /** A first attempt is slow if it takes this multiple of the median. A fixed time would not suit every network and load. */
 const SLOW_FIRST_FACTOR = 4
@@ -36,19 +41,19 @@ const MEDIAN_STEP = 1.1
 const ISOLATION_FACTOR = 10
 
 /** Returns whether an attempt has taken so long that the transaction's objects must be isolated. */
-export const isSlow = (millis: number, isMember: boolean): boolean =>
-  millis > (isMember ? SLOW_MEMBER_MILLIS : SLOW_MILLIS)
+export const isSlow = (millis: number, sharesCommit: boolean): boolean =>
+  millis > (sharesCommit ? SLOW_SHARED_MILLIS : SLOW_MILLIS)
 
 /** Returns the time for which objects are isolated after their transaction has caused a delay. */
 export const isolationMillis = (delayMillis: number): number => Math.min(RECENT_MILLIS, ISOLATION_FACTOR * delayMillis)
 
 export class CommonListPolicy {
   /** The median duration of the first attempts that qualify for the list. */
-  #medianMillis = SLOW_MEMBER_MILLIS
+  #medianMillis = SLOW_SHARED_MILLIS
 
   /**
-   * Returns the object because of which a transaction joins the list, or `undefined` if it stays out. Its attempt began
-   * at the wall-clock time `startMillis`, and has taken `elapsedMillis`.
+   * `uses` has one element for each object of a transaction. Returns the one because of which it joins the common list,
+   * or `undefined` if it stays out. Its attempt began at the wall-clock time `startMillis`, and took `elapsedMillis`.
    */
   findReasonToJoin<Use extends { readonly list: WaitList }>(
     uses: ReadonlyArray<Use>,

@@ -1,7 +1,9 @@
 /**
- * Counts an attempt's reads in flight, and turns the failure of one into the failure of the attempt. The count tells a
- * body that waits for the store from one that waits for something else. The failure is kept in the attempt, so that a
- * body cannot catch it and commit anyway.
+ * Wraps each read of a transaction attempt that has to wait for the store, for two purposes:
+ *
+ * - It counts the reads in flight. A server's handler may wait only for the store, so one that waits while the count is
+ *   zero is doing something forbidden, such as sleeping.
+ * - It keeps a read's failure in the attempt, so that the body cannot catch the failure and commit anyway.
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -17,11 +19,13 @@ export interface ReadingAttempt {
   pendingReads: number
   /** Called whenever an in-flight read completes. */
   readListeners: Set<() => void> | undefined
-  /** Called before a read waits for the store. The read first waits for the result, which can fill the cache. */
+  /** Called when a read misses the cache. It may return a prefetch (`lookAhead.ts`), for which the read waits first. */
   onMiss: (() => Effect.Effect<unknown> | undefined) | undefined
 }
 
-/** Makes a read of the attempt's cache. `lookUp` is called again if the read has waited for `onMiss`. */
+/**
+ * `lookUp` answers from the cache or reads the store. After a prefetch it is called again, as the cache may be filled.
+ */
 export const readThroughCache = <A>(
   tx: ReadingAttempt,
   lookUp: () => Effect.Effect<A, BackendError>
@@ -36,6 +40,7 @@ export const readThroughCache = <A>(
   return trackRead(tx, afterMiss)
 }
 
+/** Counts `read` while it is in flight. If it fails, records the error and aborts the body. */
 export const trackRead = <A>(tx: ReadingAttempt, read: Effect.Effect<A, BackendError>): Effect.Effect<A> => {
   if (isResolved(read)) return read
   const tracked = Effect.suspend(() => {
@@ -54,6 +59,7 @@ export const trackRead = <A>(tx: ReadingAttempt, read: Effect.Effect<A, BackendE
       }
     })
   })
+  // `allReads` can then still start the read without a fiber.
   return deriveRead(read, tracked)
 }
 

@@ -1,4 +1,5 @@
 // Formats numbers, durations, times and stored values, so that all views of the dashboard show them alike.
+import type { Value } from "../../admin/display/values.ts"
 
 const count = new Intl.NumberFormat("en")
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 })
@@ -17,7 +18,6 @@ export const number = (value: number): string =>
   value < COMPACT_THRESHOLD ? count.format(Math.round(value)) : compact.format(value)
 
 /** Formats a count that may have stopped at its limit. */
-import type { Value } from "../../admin/display/values.ts"
 export const boundedCount = ({ count, isAtLeast }: { readonly count: number; readonly isAtLeast: boolean }): string =>
   `${number(count)}${isAtLeast ? "+" : ""}`
 
