@@ -34,14 +34,17 @@ export class FakeStripe {
 
   readonly fetch = async (url: string | URL | Request, init?: RequestInit): Promise<Response> => {
     const params = new URLSearchParams(String(init?.body ?? ""))
-    const [resource, id, action] = new URL(String(url)).pathname.split("/").slice(2)
+    const { pathname, searchParams } = new URL(String(url))
+    const [resource, id, action] = pathname.split("/").slice(2)
     if (resource === "payment_intents" && id === undefined) return this.#create(params)
     const intent = this.intents.get(id ?? params.get("payment_intent") ?? "")
     if (intent === undefined) return refuse("resource_missing", "There is no such PaymentIntent.", 404)
     if (resource === "refunds") return this.#refund(intent, params)
     if (action === "capture") return this.#capture(intent)
     if (action === "cancel") return this.#cancel(intent)
-    return Response.json(intent)
+    if (searchParams.get("expand[0]") !== "latest_charge") return Response.json(intent)
+    const charge = intent.status === "succeeded" ? { refunded: intent.refunded === intent.amount } : null
+    return Response.json({ ...intent, latest_charge: charge })
   }
 
   #create(params: URLSearchParams) {

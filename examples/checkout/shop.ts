@@ -1,5 +1,5 @@
 /** A shop that sells one book. An order starts a checkout, and ships the book if that checkout succeeds. */
-import { Context, Effect, Schema } from "effect"
+import { Cause, Context, Effect, Schema } from "effect"
 import { DgenServer, DgenWorkflow, Jobs } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { alert, ALERT_FROM_ATTEMPT } from "./payment/alerts.ts"
@@ -29,9 +29,10 @@ const Shipments = Jobs.make("shipments", { data: Schema.String })
 export const ShipmentWorker = Shipments.layerWorker(({ attempt, data: orderId }) =>
   Warehouse.use(({ ship }) => ship(orderId)).pipe(
     Effect.timeout("30 seconds"),
-    Effect.tapError(({ message }) => {
+    // Unlike `tapError`, `tapCause` also sees an exception that the warehouse's client throws.
+    Effect.tapCause((cause) => {
       if (attempt < ALERT_FROM_ATTEMPT) return Effect.void
-      return alert(`ship ${orderId}`, `The order ${orderId} is paid, but cannot be shipped: ${message}`)
+      return alert(`ship ${orderId}`, `The order ${orderId} is paid, but cannot be shipped: ${Cause.squash(cause)}`)
     })
   )
 )

@@ -26,7 +26,7 @@ type Params = Pick<Stripe.PaymentIntentCreateParams, "amount" | "currency" | "cu
 /**
  * Call this in the workflow's function. It returns the PaymentIntent's id when the customer has paid, and otherwise
  * fails with `NotPaid`. You keep the money only if it has returned and the execution succeeds. In every other case, the
- * payment is cancelled or refunded.
+ * payment is cancelled or refunded. Do not call it in a child workflow, which keeps the money even if its parent fails.
  *
  * An order has only one payment, so give each part of a price its own `orderId`, such as "7/deposit".
  */
@@ -77,10 +77,12 @@ const awaitPayment = Effect.fnUntraced(function*(orderId: string, id: string) {
   yield* Effect.race(DurableDeferred.await(Paid(id)), deadline)
 
   for (let round = 1;; round++) {
-    const status = yield* stripeActivity(
-      `read ${orderId} ${round}`,
-      async (stripe) => (await stripe.paymentIntents.retrieve(id)).status
-    )
+    const status = yield* stripeActivity(`read ${orderId} ${round}`, async (stripe) => {
+      const intent = await stripe.paymentIntents.retrieve(id, { expand: ["latest_charge"] })
+      // Your staff may have refunded a customer who was tired of waiting. The status then still says "succeeded".
+      const isRefunded = typeof intent.latest_charge === "object" && intent.latest_charge?.refunded
+      return intent.status === "succeeded" && isRefunded ? "refunded" : intent.status
+    })
     // "requires_capture" means that the money is held. It is captured when the execution has succeeded.
     if (status === "succeeded" || status === "requires_capture") return
     if (status !== "processing") return yield* new NotPaid({ reason: `The payment has the status ${status}` })

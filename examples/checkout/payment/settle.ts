@@ -5,7 +5,7 @@
  * The job can run any number of times. It reads the status first, and Stripe refuses a second capture, a second
  * cancellation and a second full refund.
  */
-import { DateTime, Effect, Schema } from "effect"
+import { Cause, DateTime, Effect, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { alert, ALERT_FROM_ATTEMPT } from "./alerts.ts"
 import { callStripe } from "./stripe.ts"
@@ -48,12 +48,12 @@ const settle = Effect.fnUntraced(function*(job: Jobs.Job<typeof Settlement.Type>
  * example, Stripe refuses to refund a disputed payment, but you still owe that refund if you win the dispute.
  */
 export const SettlementWorker = Settlements.layerWorker((job) =>
-  Effect.tapError(settle(job), ({ message }) => {
+  Effect.tapCause(settle(job), (cause) => {
     if (job.attempt < ALERT_FROM_ATTEMPT) return Effect.void
     const { id, keep } = job.data
     return alert(
       id,
-      `The payment ${id} cannot be ${keep ? "collected" : "given back"}: ${message}\n` +
+      `The payment ${id} cannot be ${keep ? "collected" : "given back"}: ${Cause.squash(cause)}\n` +
         `Its job "settle payment" keeps trying. Remove that job before you settle the payment by hand.`
     )
   })

@@ -71,7 +71,8 @@ export class Shop {
   readonly alerts = new Map<unknown, string>()
   readonly #secrets = new Set<string>()
   hasGoods = false
-  isWarehouseDown = false
+  /** What the warehouse does before it ships. */
+  warehouse: Effect.Effect<void, Error> = Effect.void
   losesWebhooks = false
   network: Network = (_, send) => send()
   sale: Effect.Effect<unknown, NotPaid, SaleServices> = Effect.void
@@ -93,8 +94,7 @@ export class Shop {
       this.requests.push(kind)
       return this.network(kind, () => this.stripe.fetch(url, init).finally(afterArrival))
     })
-    const ship = () =>
-      this.isWarehouseDown ? Effect.fail(new Error("it is closed")) : Effect.sync(() => void (this.hasGoods = true))
+    const ship = () => Effect.map(this.warehouse, () => void (this.hasGoods = true))
     const runSale = () => Effect.asVoid(this.sale)
     return Layer.mergeAll(
       CheckoutWorker,

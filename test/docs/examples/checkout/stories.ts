@@ -274,6 +274,19 @@ const otherStories: Record<string, Story> = {
     yield* shop.browse("POST", "/cancel")
     return NOT_SOLD
   },
+  *"an order that staff have refunded before the shop has heard of its payment is not shipped"(shop) {
+    shop.losesWebhooks = true
+    const intent = yield* shop.placeAndPay("card")
+    intent.refunded = intent.amount
+    return NOT_SOLD
+  },
+  *"a refund that throws on an unexpected answer alerts a person"(shop) {
+    shop.network = async (kind, send) =>
+      kind === "refund" ? Response.json({ error: { code: 7 } }, { status: 400 }) : send()
+    yield* payAndCancel(shop)
+    yield* shop.wait("8 hours")
+    return { cents: 1900, hasGoods: false, alerts: [NOT_GIVEN_BACK] }
+  },
   *"a partial refund that staff have made by hand is completed"(shop) {
     const intent = yield* shop.placeAndPay("card")
     intent.refunded = 500
@@ -296,10 +309,16 @@ const otherStories: Record<string, Story> = {
     return { ...SOLD, alerts: [DISPUTED] }
   },
   *"a paid order that the warehouse cannot ship alerts a person"(shop) {
-    shop.isWarehouseDown = true
+    shop.warehouse = Effect.fail(new Error("it is closed"))
     yield* shop.placeAndPay("card")
     yield* shop.wait("8 hours")
     return { cents: 1900, hasGoods: false, alerts: [/is paid, but cannot be shipped/] }
+  },
+  *"a paid order whose shipment throws alerts a person"(shop) {
+    shop.warehouse = Effect.die(new TypeError("no address"))
+    yield* shop.placeAndPay("card")
+    yield* shop.wait("8 hours")
+    return { cents: 1900, hasGoods: false, alerts: [/cannot be shipped: .*no address/] }
   },
   *"a cancellation after the payment has counted changes nothing"(shop) {
     yield* shop.placeAndPay("card")
