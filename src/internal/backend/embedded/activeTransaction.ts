@@ -1,8 +1,9 @@
 /**
- * What a memory or SQLite store remembers about an open transaction: its snapshot's version and the results of its
- * reads. A commit by another process (an _external commit_) overwrites values without keeping the old ones. Its keys
- * are recorded in `missed`. If the transaction needs one of them, the store compares `observed` with the latest values
- * to decide whether it can continue or must be retried.
+ * What a memory or SQLite store remembers about an open transaction, so that all its reads see one snapshot. When
+ * another process commits to the same SQLite file, the old values are overwritten. The keys of such a commit are added
+ * to `missed`. If the transaction then needs one of them, the store repeats its earlier reads (`observed`) on the
+ * latest data. If their results are the same, the snapshot moves to the latest version. Otherwise the transaction is
+ * retried.
  *
  * Owner: `snapshots.ts`.
  */
@@ -25,12 +26,17 @@ export class ActiveTransaction implements ReadHistory {
   firstKey: string | undefined
   /** The transaction's node in the store's list of readers. */
   readerNode: ListNode<ActiveTransaction> | undefined
+  /** The ranges that the transaction has read, with their results. */
   readonly observed: Array<ObservedRange> = []
+  /**
+   * Whether a result may come from a commit that is visible in this process, but not yet written and can still fail.
+   */
   hasReadPending = false
+  /** Whether a result contained the versionstamp of such a commit, which can change until the commit is written. */
   hasReadProvisionalStamp = false
-  /** Whether the transaction has asked for its read version. Its snapshot can then no longer be advanced. */
-  hasReadVersion = false
-  /** The keys whose values at the snapshot are lost, because external commits have changed them since. */
+  /** Whether the caller has asked for the read version, so that the snapshot may no longer move. */
+  isReadVersionPinned = false
+  /** The keys whose values at the snapshot are lost, because other processes have changed them since. */
   missed: ReadonlyArray<ChangeSet> = []
   readonly clock: Clock.Clock
   /** The number of restores that the store had detected when the transaction began. A further one fails it. */
@@ -46,13 +52,16 @@ export class ActiveTransaction implements ReadHistory {
       this.clock.currentTimeMillisUnsafe() - this.startedMillis > TRANSACTION_LIMIT_MILLIS
   }
 
-  /** The ranges on which the transaction's result depends. Without reads, it waits for all earlier commits. */
+  /**
+   * The ranges whose commits must be durable before a read-only transaction returns. One that has read nothing, or has
+   * asked for its read version, waits for all earlier commits.
+   */
   get dependencies(): ReadonlyArray<StringRange> {
     return this.dependsOnAllKeys ? ALL_KEYS.ranges : this.observed
   }
 
   get dependsOnAllKeys(): boolean {
-    return this.hasReadVersion || this.observed.length === 0
+    return this.isReadVersionPinned || this.observed.length === 0
   }
 
   addMissed(sets: ReadonlyArray<ChangeSet>): void {

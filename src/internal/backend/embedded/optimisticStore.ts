@@ -157,7 +157,7 @@ export class OptimisticStore {
         })
       return Effect.succeed<DriverTransaction>({
         readVersion: runRead(() => {
-          transaction.hasReadVersion = true
+          transaction.isReadVersionPinned = true
           return BigInt(this.snapshots.versionOf(transaction))
         }),
         get: (key) =>

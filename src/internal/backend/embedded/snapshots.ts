@@ -161,7 +161,7 @@ export class Snapshots {
    * has been told its version.
    */
   advance(transaction: ActiveTransaction): void {
-    if (transaction.hasReadVersion || !this.isUnchanged(transaction.observed, transaction)) {
+    if (transaction.isReadVersionPinned || !this.isUnchanged(transaction.observed, transaction)) {
       this.#expire(transaction)
       throw invalidatedError()
     }

@@ -1,7 +1,7 @@
 /**
  * The scheduler shares the event loop among the work classes, such as calls and background work (`workClass.ts`), in
  * cooperative time slices. Transactions on an in-process store need not wait for I/O, so busy fibers could otherwise
- * starve timers and sockets indefinitely.
+ * starve timers and sockets indefinitely. Only the class `liveness`, for heartbeats and lease renewals, never waits.
  *
  * Owner: one scheduler per event loop, that is, one per real or simulated process. A time slice starts with the first
  * check in an event loop iteration.
@@ -13,12 +13,10 @@
  * 3. A transaction on a remote store takes several iterations, and a long task in each would multiply its latency.
  *    After a long task of background work, a retry or cleanup, these classes therefore _rest_ (get no time slice) for as
  *    long as the task took. The rest ends early if no transaction of another (_foreground_) class is in progress.
- * 4. Cleanup yields to all other work. Shares alone would not do: jobs often wait for a commit, and cleanup would fill
- *    each such gap with a batch that takes far longer. After an attempt of cleanup, no transaction of that class starts
- *    for as long as the attempt took, plus its _stall_: its longest period in which no other transaction has done work
- *    (`recordWork`). While no other transaction is in progress, that delay passes `IDLE_SPEED` times as fast, or at once
- *    if none has done work since the attempt began. Cleanup thus gets from a third to a half of a saturated process,
- *    depending on how much it blocks the rest, more of a lightly loaded one, and all of an idle one.
+ * 4. Cleanup, the deletion of old data, yields to all other work. Shares alone would not do: jobs often wait for a
+ *    commit, and cleanup would fill each such gap with a batch that takes far longer. So each attempt of cleanup is
+ *    followed by a delay in which no cleanup starts (`beginCleanup`). Cleanup thus gets from a third to a half of a
+ *    saturated process, more of a lightly loaded one, and all of an idle one.
  * 5. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
  *    clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
  */
@@ -49,7 +47,10 @@ const MAX_PROBE_READS = 100_000
  */
 const MAX_REST_MILLIS = 500
 
-/** A worker that runs one short job after another looks lightly loaded, and a higher speed would starve it. */
+/**
+ * How much faster the delay of cleanup passes while no other transaction is in progress. A worker that runs one short
+ * job after another often looks idle, and a higher speed would starve it.
+ */
 const IDLE_SPEED = 3
 
 /** The cause of a longer delay is more likely an outage than the work of cleanup. */
@@ -86,15 +87,15 @@ export class WorkScheduler {
   #restEndMillis: number | undefined
   #foregroundTransactions = 0
   /** The transactions in progress to which cleanup yields. */
-  #otherTransactions = 0
+  #transactionsBeforeCleanup = 0
   #lastWorkMillis = -Infinity
-  /** The start of the latest attempt of cleanup, and its stall so far. */
-  readonly #cleanupAttempt = { startMillis: 0, stallMillis: 0 }
+  /** The start of the latest attempt of cleanup, and its longest time so far without a call of `recordWork`. */
+  readonly #cleanupAttempt = { startMillis: 0, longestGapMillis: 0 }
   /** What was left of the delay of cleanup at `atMillis`. */
   readonly #cleanupDelay = { millis: 0, atMillis: 0 }
   /**
-   * The global functions with which the pending tasks were scheduled. A test can discard fake timers with their tasks, and
-   * a flag would then stay set and block every later transaction of the process.
+   * The `setImmediate` and the `setTimeout` with which a task is pending, or `null`. Booleans would not do: a test can
+   * discard fake timers with their tasks, and a flag would then stay set and block every later transaction.
    */
   #scheduledWith: unknown = null
   #sleepingWith: unknown = null
@@ -138,30 +139,34 @@ export class WorkScheduler {
     if (isForeground(workClass)) this.#foregroundTransactions += change
     if (workClass === "cleanup" || workClass === "liveness") return
     if (this.#cleanupDelay.millis > 0) this.#updateCleanupDelay()
-    this.#otherTransactions += change
+    this.#transactionsBeforeCleanup += change
   }
 
   /** Records the end of an attempt that has written or has served the application. After a mere poll, no more work is likely. */
   recordWork(): void {
     const now = this.now()
-    this.#cleanupAttempt.stallMillis = this.#stallUntil(now)
+    this.#cleanupAttempt.longestGapMillis = this.#longestGapUntil(now)
     this.#lastWorkMillis = now
   }
 
-  /** Records that an attempt of cleanup begins. The returned function records its end, which starts or extends the delay (4). */
+  /**
+   * Records that an attempt of cleanup begins. The returned function records its end, and delays further cleanup
+   * (invariant 4). The delay is the attempt's duration plus the longest time for which it may have blocked all other
+   * work. After an attempt of 40 ms, in which no other work ended for 30 ms, the delay is 70 ms.
+   */
   beginCleanup(): () => void {
     const startMillis = this.now()
-    Object.assign(this.#cleanupAttempt, { startMillis, stallMillis: 0 })
+    Object.assign(this.#cleanupAttempt, { startMillis, longestGapMillis: 0 })
     return () => {
       const now = this.now()
-      const millis = Math.min(now - startMillis + this.#stallUntil(now), MAX_CLEANUP_DELAY_MILLIS)
+      const millis = Math.min(now - startMillis + this.#longestGapUntil(now), MAX_CLEANUP_DELAY_MILLIS)
       this.#cleanupDelay.millis = Math.max(this.#updateCleanupDelay(), millis)
     }
   }
 
-  #stallUntil(nowMillis: number): number {
-    const { stallMillis, startMillis } = this.#cleanupAttempt
-    return Math.max(stallMillis, nowMillis - Math.max(startMillis, this.#lastWorkMillis))
+  #longestGapUntil(nowMillis: number): number {
+    const { longestGapMillis, startMillis } = this.#cleanupAttempt
+    return Math.max(longestGapMillis, nowMillis - Math.max(startMillis, this.#lastWorkMillis))
   }
 
   /** Completes when a transaction of cleanup may start. */
@@ -171,11 +176,15 @@ export class WorkScheduler {
       : Effect.andThen(this.clock.sleep(Duration.millis(CLEANUP_CHECK_MILLIS)), this.awaitCleanupTurn)
   )
 
-  /** Deducts the time since the last update from the delay of cleanup, and returns what is left. */
+  /**
+   * Deducts the time since the last update from the delay of cleanup, and returns what is left. While no other
+   * transaction is in progress, the delay passes `IDLE_SPEED` times as fast. If none has done work since the cleanup
+   * began either, the delay ends at once.
+   */
   #updateCleanupDelay(): number {
     const delay = this.#cleanupDelay
     const now = this.now()
-    const isIdle = this.#otherTransactions === 0
+    const isIdle = this.#transactionsBeforeCleanup === 0
     delay.millis = Math.max(0, delay.millis - (now - delay.atMillis) * (isIdle ? IDLE_SPEED : 1))
     delay.atMillis = now
     if (isIdle && this.#lastWorkMillis < this.#cleanupAttempt.startMillis) delay.millis = 0

@@ -1,6 +1,7 @@
 /**
- * The settings of a job type that can change at run time: the paused flag, and a lease timeout and limits that override
- * the definition's. They are one stored row, which every claim reads, so a change applies to all processes.
+ * The settings of a job type that can change without a deploy: the paused flag, and a lease timeout and limits that
+ * override the definition's. They are one stored row, which every claim reads, so a change applies to all processes.
+ * The file also declares two rows from which the rescuer (`maintenance/rescuer.ts`) decides when a lease has expired.
  */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -29,16 +30,16 @@ export interface JobTypeSettings {
 }
 
 /** Returns whether a limit may apply to a job with or without a concurrency key. */
-export const mayBeLimited = (model: JobTypeModel, settings: JobTypeSettings, hasKey: boolean): boolean => {
+export const mayBeLimited = (model: JobTypeModel, settings: JobTypeSettings, hasConcurrencyKey: boolean): boolean => {
   if (settings.maxRunning < Infinity || settings.rateLimit !== undefined) return true
-  if (!hasKey) return false
+  if (!hasConcurrencyKey) return false
   return settings.hasKeyLimits || model.maxRunningPerConcurrencyKey < Infinity ||
     model.rateLimitPerConcurrencyKey !== undefined
 }
 
 const Positive = Schema.Number.check(Schema.isGreaterThanOrEqualTo(1))
 
-/** The stored form of the limits that both a type and a key can have. */
+/** The stored form of the limits that both a type and a concurrency key can have. */
 export const LIMIT_FIELDS = {
   maxRunning: Schema.UndefinedOr(Positive),
   rateLimit: Schema.UndefinedOr(Schema.Struct({ limit: Positive, windowMillis: Positive }))
@@ -71,6 +72,10 @@ export const TimeoutChange = Table.make(JobType, "timeout-changed", {
   about: "The versionstamp of the last change of the lease timeout."
 })
 
+/**
+ * A rescuer normally times a lease in memory, but a process that only calls `Tenant.runUntilIdle` exits before the
+ * timeout. This row lets a later call continue the measurement.
+ */
 export const StoredCheckpoint = Table.make(JobType, "checkpoint", {
   key: [],
   value: Value.fields({ stamp: Schema.Uint8Array, seenAtMillis: Schema.Finite }),
@@ -80,6 +85,7 @@ export const StoredCheckpoint = Table.make(JobType, "checkpoint", {
 const isLeaseTimeout = (millis: unknown): millis is number =>
   Number.isFinite(millis) && (millis as number) >= MIN_LEASE_TIMEOUT_MILLIS
 
+/** Returns the store key of the settings. */
 export const keyOf = ({ keys }: JobScope): Uint8Array => StoredSettings.prefixOf(keys)
 
 /** Reads the effective settings. The lease timeout and the limits default to the definition's. */
@@ -111,8 +117,9 @@ export const write = ({ keys, tx }: JobScope, change: Partial<typeof DEFAULTS>):
 }
 
 /**
- * Stores the lease timeout with the versionstamp of the change, and notifies the lease owners. The loop that expires
- * leases compares heartbeats with that versionstamp: an owner that has sent a later heartbeat knows the new timeout.
+ * Stores the lease timeout, and notifies the workers that hold leases. A shorter timeout must not expire the lease of a
+ * worker that still renews at the old pace. So the change also stores its versionstamp, its position in commit order.
+ * The rescuer compares each heartbeat's versionstamp with it: a worker that has sent a later one knows the new timeout.
  */
 export const setLeaseTimeout = jobOperation(Effect.fnUntraced(function*(jobScope, leaseTimeout: Duration.Input) {
   const { keys, model, tx } = jobScope

@@ -4,12 +4,16 @@
  * whole definition would cost every message two writes. Started servers are all in memory, so they need no estimate
  * (`core/consumer/queueSampler.ts`).
  *
+ * Each _sample_ is one transaction that reads the next page of the index. A _pass_ is the series of samples from the
+ * index's start to its end.
+ *
  * Owner: the host's scope.
  *
- * 1. A sample reads one page of the ready index, and a bounded number of queues. The others are assumed to be like them.
- * 2. Successive samples choose different queues. The longest and the oldest that they have found are measured each time
- *    and are left out of the extrapolation, so one hot server is neither forgotten nor multiplied.
- * 3. An index of several pages takes a pass of several samples. Until a pass ends, it can only raise the gauges.
+ * 1. A sample measures a bounded number of its page's queues, and assumes that the others are like them.
+ * 2. Successive passes choose different queues. The longest and the oldest queues of a pass, its _outliers_, are
+ *    measured again in the next and are left out of the extrapolation. One hot server is thus neither forgotten nor
+ *    multiplied.
+ * 3. An unfinished pass has seen only a part of the backlog, so it can raise the gauges but not lower them.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -51,6 +55,7 @@ const extrapolate = (lengths: ReadonlyArray<number>, count: number): number => {
   return sum + Math.round(typical * (count - lengths.length))
 }
 
+/** Reads a page of the ready index, and returns those of its servers that are placed on this host. */
 const readPage = Effect.fnUntraced(function*(tx: Attempt, host: Host, begin: Uint8Array | undefined) {
   const limit = tx.pageSize(PAGE_ROWS)
   const markers = ReadyMarkers.of(getIndexKeys(tx.prefix, host.definition.name))
@@ -65,6 +70,7 @@ const readPage = Effect.fnUntraced(function*(tx: Attempt, host: Host, begin: Uin
 
 interface Pass {
   readonly number: number
+  /** The key of the next page. It is `undefined` before the first page and after the last. */
   readonly begin: Uint8Array | undefined
   readonly total: QueueSample
   /** The oldest queue and the longest ones so far. */
@@ -81,22 +87,23 @@ const keepOutliers = (queues: Pass["outliers"]): Pass["outliers"] => {
 }
 
 /** Returns the pass after one more page, and the number of reads. */
-const advance = Effect.fnUntraced(function*(tx: Attempt, host: Host, pass: Pass, previous: Pass) {
+const sampleNextPage = Effect.fnUntraced(function*(tx: Attempt, host: Host, pass: Pass, lastFullPass: Pass) {
   const { next, rowCount, servers } = yield* readPage(tx, host, pass.begin)
-  const outlierIds = new Set(previous.outliers.map(({ id }) => id))
-  const known = servers.filter(({ id }) => outlierIds.has(id))
+  const outlierIds = new Set(lastFullPass.outliers.map(({ id }) => id))
+  const knownOutliers = servers.filter(({ id }) => outlierIds.has(id))
   const others = servers.filter(({ id }) => !outlierIds.has(id))
   // Each pass draws every n-th of the other servers, from another offset.
   const stride = Math.ceil(others.length / SAMPLED_QUEUES)
   const drawn = others.filter((_, index) => index % stride === pass.number % stride)
   // Only the age of the first few queues is measured, so each pass starts at another one.
   const first = (pass.number * REMEMBERED_QUEUES) % Math.max(1, drawn.length)
-  const chosen = [...known, ...drawn.slice(first), ...drawn.slice(0, first)]
+  const chosen = [...knownOutliers, ...drawn.slice(first), ...drawn.slice(0, first)]
 
   const queues = chosen.map(({ tuid }) => new ServerKeys(tx.prefix, tuid, host.definition))
   const { reads, samples } = yield* measureQueues(tx, queues)
   const lengths = samples.map(({ queueLength }) => queueLength)
-  const pageLength = sumAll(lengths.slice(0, known.length)) + extrapolate(lengths.slice(known.length), others.length)
+  const pageLength = sumAll(lengths.slice(0, knownOutliers.length)) +
+    extrapolate(lengths.slice(knownOutliers.length), others.length)
   const outliers = keepOutliers([...pass.outliers, ...chosen.map(({ id }, index) => ({ id, ...samples[index]! }))])
   const total = { queueLength: pass.total.queueLength + pageLength, oldestMillis: outliers[0]?.oldestMillis ?? 0 }
   const advanced: Pass = { number: pass.number, begin: next, total, outliers }
@@ -106,22 +113,22 @@ const advance = Effect.fnUntraced(function*(tx: Attempt, host: Host, pass: Pass,
 export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
   const { activations, config: { context }, definition, tenant } = host
   const source = { context, definition, tenant }
-  let previous = startPass(0)
+  let lastFullPass = startPass(0)
   let pass = startPass(0)
   const sample = Effect.map(
-    runTransaction(tenant, (tx) => advance(tx, host, pass, previous)),
+    runTransaction(tenant, (tx) => sampleNextPage(tx, host, pass, lastFullPass)),
     ({ advanced, reads }) => {
       const isComplete = advanced.begin === undefined
-      if (isComplete) previous = advanced
+      if (isComplete) lastFullPass = advanced
       pass = isComplete ? startPass(advanced.number + 1) : advanced
       setGauges(source, {
-        queueLength: Math.max(previous.total.queueLength, pass.total.queueLength),
-        oldestMillis: Math.max(previous.total.oldestMillis, pass.total.oldestMillis)
+        queueLength: Math.max(lastFullPass.total.queueLength, pass.total.queueLength),
+        oldestMillis: Math.max(lastFullPass.total.oldestMillis, pass.total.oldestMillis)
       })
       return reads
     }
   )
-  const mayHaveBacklog = () => activations.hasWork || previous.total.queueLength > 0 || pass.begin !== undefined
+  const mayHaveBacklog = () => activations.hasWork || lastFullPass.total.queueLength > 0 || pass.begin !== undefined
   const reset = Effect.sync(() => resetGauges(source))
   yield* Effect.acquireRelease(reset, () => reset)
   // The host already knows its next alarms, so this gauge needs no sample.

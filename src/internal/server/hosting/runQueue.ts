@@ -1,22 +1,22 @@
 /**
- * The servers that wait for a turn (one batch of messages) on a host, and the slots that limit its concurrent batches.
- * Each server waits in a work class, such as `call` if a caller waits for it and `background` if none does, so that a
- * backlog of casts does not hold up calls. A class has room while none of its transactions waits for the store's
- * capacity.
+ * Decides which of a host's servers handles its next batch of messages. In a single line, a call would wait behind a
+ * whole backlog of casts. So each server waits in the line of a work class, such as `call` if a caller waits for it and
+ * `background` if none does. A server that leaves its line holds a _slot_ until `release`.
  *
  * Owner: the host.
  *
  * 1. The work classes get turns in proportion to their weights in `FairQueue`, and the servers of one class get theirs
  *    in order.
  * 2. At most `concurrency` servers hold a slot.
- * 3. A server for which no caller waits stays here while its class has no room on the store. It needs little memory
- *    here, and a call can still raise its class.
+ * 3. A server for which no caller waits stays here while transactions of its class already wait for the store
+ *    (`hasRoom` is false). If it started, it would only wait there too. Here it needs little memory, and a call can
+ *    still move it to the class `call`.
  */
 import type { ListNode } from "../../base/collections/linkedList.ts"
 import { FairQueue } from "../../base/scheduling/fairQueue.ts"
 import { byClass, SHARED_CLASSES, type SharedClass } from "../../base/scheduling/workClass.ts"
 
-/** Number of slots that a class gets without room, so that the other users of the store cannot starve the host. */
+/** Number of slots that a class gets even while the store is busy, so that its other users cannot starve the host. */
 const MIN_SLOTS = 16
 
 /** Maximum number of slots of a class other than `call`, which leaves the rest free for calls. */

@@ -38,7 +38,13 @@ const MAX_COMPRESSION = 3
 export const hasStateRows = ({ header, stored }: ServerRecord): boolean =>
   stored !== undefined && header.packedState === undefined
 
-/** Writes `state` in place of the previous one. The caller must then write a header with the result's `packedState`. */
+/**
+ * Writes `state` in place of the previous one. The caller must then write a header with the result's `packedState`,
+ * which is `undefined` if the state is split into rows.
+ *
+ * `stored` is the previous state as the store has it, so that only the changes are written. It is `undefined` for a new
+ * server, and an `OutdatedState` if the store still has an earlier schema version.
+ */
 export const writeState = (
   { definition, keys }: { readonly definition: Definition; readonly keys: ServerKeys },
   tx: Attempt,
@@ -46,12 +52,14 @@ export const writeState = (
   state: unknown
 ): Effect.Effect<StateCodec.Written<unknown>, StateError, Transaction> => {
   const codec = StateCodec.make(definition.state)
+  // A new server starts with an empty packed state.
   const packedState = stored === undefined ? NO_ROWS : header.packedState
-  const maxSize = mayPack(definition) ? MAX_COMPRESSION * (MAX_HEADER_BYTES - keys.header.length) : 0
+  const maxPackedSize = mayPack(definition) ? MAX_COMPRESSION * (MAX_HEADER_BYTES - keys.header.length) : 0
   if (stored instanceof OutdatedState) {
+    // A migration replaces the whole state, which stays packed if it was and is still small.
     const preview = packedState === undefined ? undefined : codec.preview(keys.state, undefined, state)
-    if (preview !== undefined && preview.size <= maxSize) {
-      return codec.writePacked(tx, keys.state, undefined, state, { packedState: NO_ROWS, maxSize })
+    if (preview !== undefined && preview.size <= maxPackedSize) {
+      return codec.writePacked(tx, keys.state, undefined, state, { packedState: NO_ROWS, maxSize: maxPackedSize })
     }
     const versions = [header.stateVersion, Header.latestStateVersion(definition)] as const
     return Effect.map(writeMigrated(codec, keys.state, { ...stored, migrated, state }, versions), asSplit)
@@ -59,7 +67,7 @@ export const writeState = (
   const checkSize = (size: number) => checkGrowth(size, stored?.size ?? 0)
   return packedState === undefined
     ? Effect.mapEager(codec.writeIn(tx, keys.state, stored, state, checkSize), asSplit)
-    : codec.writePacked(tx, keys.state, stored, state, { packedState, maxSize, checkSize })
+    : codec.writePacked(tx, keys.state, stored, state, { packedState, maxSize: maxPackedSize, checkSize })
 }
 
 const asSplit = (stored: StateCodec.Stored<unknown>) => ({ stored, packedState: undefined })
@@ -69,6 +77,7 @@ const asSplit = (stored: StateCodec.Stored<unknown>) => ({ stored, packedState: 
  * therefore derive from the returned header, or read it again.
  */
 export const writeHeader = (tx: Attempt, keys: ServerKeys, next: Header.ServerHeader): Header.ServerHeader => {
+  // The incarnation tells a server from an earlier one with the same tuid. It is set with the first header.
   const header = next.incarnation === undefined ? { ...next, incarnation: hash(tx.attemptId) } : next
   const { packedState } = header
   const bytes = Header.encode(header)

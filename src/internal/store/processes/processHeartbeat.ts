@@ -1,11 +1,9 @@
 /**
- * Renews the process record of a tenant layer, and deletes the keys of closed and expired layers. A tenant layer is one
- * running `Tenant.layer`, identified by the unique id `instance`. It stores commit markers and undelivered replies
- * under its own key prefix, and deletes them when its scope closes. If its process crashes, its record expires and
- * another layer of the tenant deletes the keys.
- *
- * The _process record_ is the row that holds the time of the layer's last renewal. A _commit marker_ is a key from
- * which a retry learns whether its commit was applied. A _role_ is a row that tells tools what the layer runs.
+ * Keeps the keys of stopped processes from piling up. Each running `Tenant.layer` has a key prefix, named by its unique
+ * id `instance`, for its undelivered replies and its commit markers. The layer deletes these keys when it closes. A
+ * layer that crashes cannot, so each layer also stores a _record_ with the time at which it was last alive. When a
+ * record has expired, another layer's _sweep_ deletes that layer's keys, and its _roles_: the rows that tell tools what
+ * it runs.
  *
  * Owner: the tenant layer. The sweep fiber ends when the layer's scope closes.
  *
@@ -14,13 +12,14 @@
  * 2. A layer renews its record when it causes a write under its prefix and the record is older than `RENEWAL_MILLIS`.
  *    Other layers delete its keys only when the record is older than `EXPIRY_MILLIS`. This exceeds the maximum call
  *    timeout, so no caller is still waiting for a deleted reply.
- * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that
- *    resumes where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names a
- *    _heartbeat_: a row that its process rewrites periodically for all tenants. The record counts as renewed whenever
- *    that row is (`backendHeartbeat.ts`).
- * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its record
- *    while a marker is in use, and deletes its keys again when the last one is released. A closed layer creates each
- *    marker again, which writes the record. A deletion that began before that marker was taken then conflicts.
+ * 3. Nothing here runs on a timer, so an idle layer costs nothing. A renewal starts a sweep, at most once per
+ *    `RENEWAL_MILLIS`. A sweep is one bounded transaction, which resumes where the previous one stopped. A layer with
+ *    roles must look alive even while it is idle. Its record therefore names the heartbeat that its process writes for
+ *    all tenants (`backendHeartbeat.ts`), and counts as renewed whenever that is.
+ * 4. A commit in progress can write its marker after the layer has closed, and without a record that marker would never
+ *    expire. The layer therefore keeps its record while a marker is in use, and deletes its keys again when the last
+ *    one is released. Each marker that a closed layer takes writes the record again, so that a deletion that began
+ *    earlier conflicts.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -135,18 +134,18 @@ const removeIfExpired = (tx: Attempt, instance: Uint8Array): Effect.Effect<void>
   })
 }
 
-/** The heartbeat of the current transaction's tenant layer. */
+/** The `ProcessHeartbeat` of the current transaction's tenant layer. */
 export const CurrentProcessHeartbeat = optionalReference<ProcessHeartbeat>("tenant/ProcessHeartbeat")
 
-/** The heartbeat of one tenant layer. */
+/** Renews the record of one tenant layer, sweeps for expired layers, and deletes the layer's keys when it closes. */
 export class ProcessHeartbeat {
   /** The key of the record. */
   readonly key: Uint8Array
-  /** The heartbeat that all tenant layers of this backend layer share. */
+  /** The periodic heartbeat that all tenant layers of this backend layer share (invariant 3). */
   readonly shared: Heartbeat.BackendHeartbeat
   /** Whether the layer may have roles in the store. */
   hasRoles = false
-  readonly #target: Keyspace & { readonly commitMarkers: undefined }
+  readonly #keyspace: Keyspace & { readonly commitMarkers: undefined }
   readonly #context: Context.Context<never>
   readonly #instance: Uint8Array
   readonly #startedMillis: number
@@ -158,18 +157,18 @@ export class ProcessHeartbeat {
   /** The store's epoch at the last renewal. A restore or a failover starts a new one, and may have lost the renewal. */
   #epoch = 0
   #sweptMillis = -Infinity
-  #cursor: string | undefined
+  #sweepCursor: string | undefined
   #sweepFiber: Fiber.Fiber<void> | undefined
 
-  constructor(target: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
+  constructor(keyspace: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
     this.#context = context
-    this.shared = Heartbeat.BackendHeartbeat.of(target.backend, context)
-    // The sweep and the deregistration are idempotent, so they need no commit marker. A marker would also leave a key
-    // under the prefix that the deregistration deletes.
-    this.#target = { ...target, commitMarkers: undefined }
+    this.shared = Heartbeat.BackendHeartbeat.of(keyspace.backend, context)
+    // The sweep and the final deletion are idempotent, so they need no commit marker. A marker would also leave a key
+    // under the prefix that is being deleted.
+    this.#keyspace = { ...keyspace, commitMarkers: undefined }
     this.#instance = instance
     this.#startedMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe()
-    this.key = recordOf(target.prefix, instance).prefix
+    this.key = recordOf(keyspace.prefix, instance).prefix
   }
 
   /** Returns the value of the record. */
@@ -206,7 +205,7 @@ export class ProcessHeartbeat {
     const isSweeping = this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined
     if (this.#isClosed || isSweeping || Math.abs(timeMillis - this.#sweptMillis) < RENEWAL_MILLIS) return
     this.#sweptMillis = timeMillis
-    const sweep = runTransaction(this.#target, (tx) => Effect.andThen(this.#sweep(tx), sweepRoles(tx)))
+    const sweep = runTransaction(this.#keyspace, (tx) => Effect.andThen(this.#removeExpiredLayers(tx), sweepRoles(tx)))
     // A failure is only logged, because a later renewal starts a new sweep.
     this.#sweepFiber = runForkClean(this.#context)(
       Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
@@ -227,12 +226,12 @@ export class ProcessHeartbeat {
     if (this.#markersInUse === 0 && this.#isClosed) runForkClean(this.#context)(this.close())
   }
 
-  #sweep(tx: Attempt): Effect.Effect<void> {
+  #removeExpiredLayers(tx: Attempt): Effect.Effect<void> {
     const range = { begin: processesPrefix(tx.prefix), end: registryPrefix(tx.prefix) }
-    const page = Process.children(tx, [], { range, cursor: this.#cursor, limit: MAX_LAYERS_PER_SWEEP })
+    const page = Process.children(tx, [], { range, cursor: this.#sweepCursor, limit: MAX_LAYERS_PER_SWEEP })
     return Effect.flatMap(page, ({ cursor, items }) => {
       tx.onCommit.push(() => {
-        this.#cursor = cursor
+        this.#sweepCursor = cursor
       })
       return Effect.asVoid(allReads(items.flatMap(({ key }) => key ? [removeIfExpired(tx, key[0])] : [])))
     })
@@ -243,7 +242,7 @@ export class ProcessHeartbeat {
       this.#isClosed = true
       if (this.#writtenMillis === -Infinity && !this.hasRoles) return Effect.void
       const sweep = this.#sweepFiber
-      const clear = runTransaction(this.#target, (tx) => this.#clear(tx))
+      const clear = runTransaction(this.#keyspace, (tx) => this.#deleteOwnKeys(tx))
       // The deletion does not wait for the sweep, because a shutdown has little time for the store.
       const deletion: Effect.Effect<unknown, BackendError> = sweep === undefined || sweep.pollUnsafe() !== undefined
         ? clear
@@ -253,7 +252,7 @@ export class ProcessHeartbeat {
         )
       return this.hasRoles
         ? this.shared.withdraw(deletion)
-        : awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(deletion))
+        : awaitStoreDuringShutdown(this.#keyspace.backend, Effect.ignore(deletion))
     })
   }
 
@@ -261,7 +260,7 @@ export class ProcessHeartbeat {
    * Deletes the layer's keys and roles. It first checks that they exist, so that nothing is committed to a removed
    * tenant. Such a commit would leave rows in the log that the store keeps to detect conflicts.
    */
-  #clear(tx: Attempt): Effect.Effect<void> {
+  #deleteOwnKeys(tx: Attempt): Effect.Effect<void> {
     const id = [this.#instance] as const
     const roles = Roles.in(tx.prefix, [])
     const reads = allReads([Process.has(tx, id), this.hasRoles ? roles.has(tx, id, "snapshot") : Effect.succeed(false)])

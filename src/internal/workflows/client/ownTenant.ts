@@ -1,6 +1,9 @@
 /**
- * Makes an engine refuse callers that have another tenant, because their workflows and executions would silently be
- * those of the engine's tenant. An activity can be given any tenant, so the steps of a run are never refused.
+ * Makes an engine refuse callers that have another `Tenant`. A caller in tenant B would otherwise silently start and
+ * read the executions of the engine's tenant A.
+ *
+ * A running workflow may provide another tenant to a part of its code, such as an activity. Its own steps still belong
+ * to the engine that runs it, so its activities, timers, races and waits for signals are not refused.
  */
 import * as Effect from "effect/Effect"
 import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
@@ -21,6 +24,9 @@ export const requireOwnTenant = (tenant: TenantRuntime): Effect.Effect<void> =>
     "provide it together with its engine, as in Layer.provideMerge(DgenWorkflow.layer(), Tenant.layer(path))"
   )
 
+/**
+ * Returns `service` with a check of the tenant, which is skipped for a fiber that acts on the execution that it runs.
+ */
 export const onlyInOwnTenant = (engine: Engine, service: Service): Service => {
   const check = requireOwnTenant(engine.tenant)
   const checkUnlessOwnRun = (address: Address) =>

@@ -1,7 +1,10 @@
 /**
- * Chooses the _salt_ of an execution that is not a child: the identity from which its idempotency keys and random
- * numbers derive (decision 78). If a job, an activity or an action starts it, the salt follows from that work. When a
- * restore makes the job start the execution again, it thus has the same keys, and a provider does not charge twice.
+ * Chooses the _salt_ of an execution that is not a child: the unique id from which its idempotency keys and random
+ * numbers derive (decision 78). A random salt would not always do. After a restore of the store, a job can start the
+ * same execution again, and with new keys a provider would charge twice.
+ *
+ * So if a side effect, such as a job, an activity or an action, starts the execution, the salt derives from that side
+ * effect's own id. Its `IdentitySource` does that, and numbers equal starts so that each gets another salt.
  */
 import * as Context from "effect/Context"
 import type * as Workflow from "effect/workflow/Workflow"
@@ -34,8 +37,8 @@ export const describeStart = (
 
 const callIdentities = sharedWeakMap<Call, IdentitySource>("workflowCallIdentities")
 
-/** Returns the source of the activity, job's handler, locked handler or action that a fiber runs, if any. */
-const findSideEffect = (context: Context.Context<never>): IdentitySource | undefined => {
+/** Returns the `IdentitySource` of the activity, job's handler, locked handler or action that a fiber runs, if any. */
+const sideEffectIdentities = (context: Context.Context<never>): IdentitySource | undefined => {
   const { call, run } = Context.get(context, CurrentFrame) ?? {}
   if (call === undefined || run === undefined) return Context.get(context, SideEffectIdentities)
   const { id, workflow } = run.address
@@ -51,16 +54,18 @@ const inTenant = ({ path }: TenantRuntime, start: Creation): Creation => ({
 
 /** Returns the salt for a call of `execute`. `context` is that of the calling fiber. */
 export const chooseSalt = (tenant: TenantRuntime, context: Context.Context<never>, start: Creation): string =>
-  findSideEffect(context)?.next(inTenant(tenant, start)) ?? newIdentity(tenant.backend)
+  sideEffectIdentities(context)?.next(inTenant(tenant, start)) ?? newIdentity(tenant.backend)
 
 /** Like `chooseSalt`, for a start in a transaction. */
 export const chooseSaltTx = (tx: Attempt, context: Context.Context<never>, start: Creation): string => {
-  const own = identitiesOf(tx)
-  const outer = own.isStored ? undefined : findSideEffect(context)
-  if (outer === undefined) return own.next(start)
-  const first = outer.first(inTenant(tx.keyspace as TenantRuntime, start))
+  const ofAttempt = identitiesOf(tx)
+  // In a server's handler, the ids derive from the stored message, which a restore repeats too.
+  const ofSideEffect = ofAttempt.isStored ? undefined : sideEffectIdentities(context)
+  if (ofSideEffect === undefined) return ofAttempt.next(start)
+  const firstSalt = ofSideEffect.first(inTenant(tx.keyspace as TenantRuntime, start))
   // The side effect counts the start only once, however often the transaction runs.
   const hooks = tx.isCallerManaged ? tx.onResult : tx.onCommit
-  hooks.push(() => outer.add(first, 1))
-  return nthIdentity(first, outer.add(first, 0) + own.add(first, 1))
+  hooks.push(() => ofSideEffect.add(firstSalt, 1))
+  // `add` returns the count of equal starts before it adds to that count.
+  return nthIdentity(firstSalt, ofSideEffect.add(firstSalt, 0) + ofAttempt.add(firstSalt, 1))
 }

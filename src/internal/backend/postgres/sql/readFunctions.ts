@@ -1,11 +1,15 @@
 /**
- * The SQL functions that read keys, ranges and recent commits. `read` serves many reads in one round trip, and also
- * reports the snapshot's version and which results may not be durable. `changes_since` tells the watches what was
- * committed.
+ * The SQL functions that read the store. A query for each key would cost a round trip each, so `read` serves many keys
+ * and ranges at once. `changes_since` tells the watches what was committed. In this file, `s` is the quoted schema
+ * name, and a _partition_ is normally one tenant. The table `conflict_log` (`g`) has a row for each of its recent
+ * commits.
  *
- * Both use the _conflict log_, which has a row for each recent commit of a _partition_ (normally one tenant). _Pending
- * commits_ are committed writes of `transactWith` that the driver must still apply. An _incarnation_ is a period
- * without a restart, a failover or a restore.
+ * The rows alone could mislead a reader, so the first `read` of a snapshot also checks for these cases:
+ *
+ * - A commit is visible, but not yet known to be durable. A read that overlaps it is _unconfirmed_.
+ * - Writes of `transactWith` have committed, but wait in `pending_commits` for the driver to apply them.
+ * - The tenant was removed.
+ * - The database has had a restart, a failover or a restore, each of which begins a new _incarnation_.
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../connections/sessions.ts"
@@ -183,8 +187,9 @@ const readAll = (s: string, rows: string, { hasLongKeys = false } = {}): string 
  * - `REMOVED_ROW`, if the directory does not exist.
  * - `UNCONFIRMED_ROW`, with the result of `unconfirmed_reads`, if the newest commit is not known to be durable.
  *
- * The function reads only `data` if all reads lie in the partition (`a_is_in_partition`), and that has no _special_ keys,
- * whose values are in other tables (`schema.ts`).
+ * Very long keys and often rewritten ones are _special_: their values are in `long_keys` or `hot_values` instead of
+ * `data`. The function skips those tables if all reads lie in the partition (`a_is_in_partition`), and it has no such
+ * key.
  */
 const readFunction = (s: string): string => `
 CREATE FUNCTION ${s}.read(a_partition bytea, a_incarnation uuid, ${

@@ -1,31 +1,30 @@
 /**
- * The table of staged writes, and the SQL functions that a `transactWith` call runs on the application's connection:
- * `begin_call`, any number of `read_for_call`, and `stage_call` (`docs/decisions/0041-caller-managed-transactions.md`).
- * `stagedCommit.ts` commits the staged rows.
- *
  * `transactWith` lets the application add a job, for example, inside its own SQL transaction. A direct write would hold
  * the commit lock of the tenant (its _partition_) for as long as the application keeps that transaction open, and all
- * other commits of the tenant would wait. The writes are therefore _staged_: kept in a side table until the COMMIT. A
- * _call_ here is one use of `transactWith`.
+ * other commits of the tenant would wait. The writes are therefore _staged_: kept in the table `staged_writes` until
+ * the COMMIT, at which `stagedCommit.ts` applies them (`docs/decisions/0041-caller-managed-transactions.md`).
  *
- * A call's reads combine three sources:
+ * This file defines that table, and the SQL functions that one _call_ of `transactWith` runs on the application's
+ * connection: `begin_call`, any number of `read_for_call`, and `stage_call`. `s` is always the quoted schema name.
  *
- * - The stored rows.
- * - _Pending commits_: writes of other transactions that have committed, but still wait in `pending_commits` for the
- *   tenant's next commit to apply them. A COMMIT above READ COMMITTED leaves its writes there, because it cannot update
- *   rows that are newer than its snapshot.
- * - The staged writes of this transaction's earlier calls, which are not committed.
+ * A call reads the stored rows, the staged writes of its transaction's earlier calls, and `pending_commits`. That table
+ * has the writes of a COMMIT above READ COMMITTED, which cannot update rows that are newer than its snapshot. They wait
+ * there until the tenant's next commit applies them.
  *
- * 1. Each call appends one row, with its writes and a _digest_ (a hash of the contents) of each key range that it
- *    depends on. The COMMIT fails if such a range has changed. One transaction both inserts and deletes a row, so no
- *    other transaction sees it, and it need not be written to the WAL.
- * 2. The state of a transaction is in these rows and in transaction-local settings. Rolling back to a savepoint
- *    restores both.
- * 3. A transaction finds its rows by their physical addresses. At SERIALIZABLE, an index scan would take a predicate lock
- *    that conflicts with the rows of every other transaction.
- * 4. All reads of a call use the snapshot of one cursor. A STABLE function that the cursor's query calls sees that
- *    snapshot, even at READ COMMITTED.
- * 5. A function does nothing unless the same call has begun in the same transaction, and no other call has begun since.
+ * The application controls the transaction: it chooses the isolation level, can roll back to a savepoint, and can even
+ * disable triggers. These rules keep a call correct all the same:
+ *
+ * 1. Each call appends one row, with its writes and a hash (_digest_) of each key range that it depends on. The COMMIT
+ *    fails if such a range has changed. That COMMIT also deletes the row, so no other transaction sees it, and it need
+ *    not be written to the WAL.
+ * 2. All state is in these rows and in transaction-local settings, so rolling back to a savepoint undoes the later
+ *    calls.
+ * 3. A transaction finds its rows by their physical addresses. At SERIALIZABLE, an index scan would take a predicate
+ *    lock that conflicts with the rows of every other transaction.
+ * 4. All reads of a call see one snapshot. At READ COMMITTED each statement would get a new one, so the reads run in a
+ *    STABLE function that one cursor calls, because a cursor keeps its snapshot.
+ * 5. A function does nothing unless its call is the latest that has begun in this transaction, because the calls share
+ *    that cursor.
  * 6. A deferred trigger commits the rows, so a row is staged only if PostgreSQL has queued that trigger for it. The
  *    trigger's WHEN condition records that, because PostgreSQL evaluates it only for an enabled trigger.
  * 7. A function returns a `Refusal` instead of raising it, because each database client wraps errors differently.

@@ -1,18 +1,16 @@
 /**
  * Runs a turn: the transaction of one batch of queued messages, then their actions, and then the locked handler if a
- * message has acquired the lock. If the batch fails, this module finds the message that is at fault, so that the others
- * are not blamed. `core/deadLetters/policy.ts` decides what happens to that message.
- *
- * Actions are side effects that handlers request. A locked handler runs outside any transaction while the queue is
- * blocked. `consumeK` is a fixed batch size. Without it, a host adapts the size (`isAdaptive`).
+ * message has acquired the lock. One bad message fails its whole batch. This module finds that message, so that the
+ * others are not blamed and dead-lettered. `core/deadLetters/policy.ts` decides what happens to it.
  *
  * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
- *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A blocked message, one held up by an outside condition such
- *    as a full queue, fails the batch too, but no failed delivery attempt is recorded.
- * 2. A batch that exceeds a limit runs again with fewer messages, and only a message that fails as the first of its
- *    batch gets a failed delivery attempt. A host without `consumeK` treats every crash in that way. A batch that
- *    repeatedly conflicts is halved, because shorter batches conflict less. If its transaction gives up, the next turn
- *    continues, and nothing has failed.
+ *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A _blocked_ message, one held up by an outside condition
+ *    such as a full queue, fails the batch too, but no failed delivery attempt is recorded.
+ * 2. A batch that exceeds a limit runs again with fewer messages, because the earlier messages may have used up that
+ *    limit. Only a message that fails as the first of its batch then gets a failed delivery attempt. A host that adapts
+ *    the size of its batches, because `consumeK` does not fix it, treats every crash in that way. A batch that keeps
+ *    conflicting is halved, because shorter batches conflict less. If its transaction gives up, no message has failed,
+ *    and the next turn continues.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -58,27 +56,27 @@ type TurnFailure = HandlerCrash | BackendError
 
 type IdleResult = Extract<BatchResult, { _tag: "Idle" }>
 
-/** Runs the locked section for a lock that a batch acquired. */
-type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | UnreadableState | E>
+/** Runs the locked handler for a lock that a batch has acquired, and releases that lock. */
+type RunLockedHandler<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | UnreadableState | E>
 
-/** Runs one turn: a batch, then its actions, then its locked section. Returns the result of the batch. */
+/** Runs one turn: a batch, then its actions, then its locked handler. Returns the result of the batch. */
 export const runTurn = <E = never>(
   server: ServerInstance,
   consumer: ConsumerState,
-  runSection: RunLockedSection<E>
+  runLockedHandler: RunLockedHandler<E>
 ): Effect.Effect<BatchResult, HandlerCrash | UnreadableState | BackendError | E> => {
-  const attempt = transactBatch(server, consumer)
-  const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, attempt) : attempt
+  const transaction = transactBatch(server, consumer)
+  const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, transaction) : transaction
   const batch = Effect.catch(server.mutex.run(checked), (error) => shortenBatchOrFail(server, consumer, error))
   return Effect.flatMap(
     // A consumer outlives the span in which it started, so it must inherit neither its trace nor its sampling.
     traced(batch, "DgenServer.consume", () => ({ root: true, attributes: serverIdentity(server) })),
-    (result) => Effect.as(afterCommit(server, consumer, result, runSection), result)
+    (result) => Effect.as(afterCommit(server, consumer, result, runLockedHandler), result)
   )
 }
 
 const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
-  resetAttempt(consumer)
+  resetProgress(consumer)
   return transact(server.tenant, batchBody(server, consumer), {
     runsUserCode: true,
     workClass: consumer.workClass,
@@ -87,7 +85,7 @@ const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
   })
 }
 
-const resetAttempt = (consumer: ConsumerState): void => {
+const resetProgress = (consumer: ConsumerState): void => {
   consumer.items = []
   consumer.input = undefined
   consumer.startedCount = 0
@@ -100,7 +98,7 @@ const prepareRetry = (server: ServerInstance, consumer: ConsumerState, error: Ba
   if (_tag === "TransactionTooOld" || keepsConflicting) {
     consumer.batchLimit = Math.max(1, Math.floor(consumer.startedCount / 2))
   }
-  resetAttempt(consumer)
+  resetProgress(consumer)
   recordRetry(server, error)
 }
 
@@ -112,7 +110,7 @@ const shortenBatchOrFail = (
 ): Effect.Effect<BatchResult, TurnFailure | UnreadableState> => {
   // After a conflict, `prepareRetry` has already chosen the size of the next batch.
   if (isConflict(error)) return Effect.succeed({ _tag: "Continue", deadLetter: undefined })
-  if (isRecordedMidBatch(server, consumer, error)) return Effect.fail(error)
+  if (canBlameAtOnce(server, consumer, error)) return Effect.fail(error)
   const size = shorterBatchSize(consumer, error)
   if (size === undefined) return Effect.fail(error)
   consumer.batchLimit = size
@@ -124,7 +122,7 @@ const afterCommit = <E>(
   server: ServerInstance,
   consumer: ConsumerState,
   batch: BatchResult,
-  runSection: RunLockedSection<E>
+  runLockedHandler: RunLockedHandler<E>
 ): Effect.Effect<void, BackendError | UnreadableState | E> => {
   consumer.hasStoreFailed = false
   consumer.releaseAttempt()
@@ -132,7 +130,7 @@ const afterCommit = <E>(
   switch (batch._tag) {
     case "Processed":
       consumer.batchLimit = nextBatchLimit(server, consumer, batch.applied.length)
-      return runActionsAndLockedSection(server, batch, runSection)
+      return runSideEffects(server, batch, runLockedHandler)
     case "Continue":
       return reportDeadLetter(server, batch.deadLetter)
     case "Idle":
@@ -146,8 +144,8 @@ const afterCommit = <E>(
  * Strict mode runs a batch twice and compares the writes. This makes a difference a crash, so that shorter batches find
  * the message that is at fault.
  */
-const crashIfImpure = <A, E>(consumer: ConsumerState, attempt: Effect.Effect<A, E>) =>
-  Effect.catchDefect(attempt, (defect) =>
+const crashIfImpure = <A, E>(consumer: ConsumerState, transaction: Effect.Effect<A, E>) =>
+  Effect.catchDefect(transaction, (defect) =>
     isInstanceOf(defect, ImpureTransaction)
       ? Effect.fail(new HandlerCrash(consumer.tag, Cause.die(defect)))
       : Effect.die(defect))
@@ -173,12 +171,14 @@ const nextBatchLimit = ({ options }: ServerInstance, { batchLimit, items }: Cons
   options.isAdaptive ? nextBatchSize(batchLimit, items.length, count) : Math.min(options.consumeK, 2 * batchLimit)
 
 /**
- * Returns whether a crash in the middle of a batch is recorded at once, as it is with a fixed batch size. Otherwise the
- * earlier messages first commit in a shorter batch. They also do so after a timeout or a rejection (a limit or an index
- * rejected the data), which they may have caused. And they do so before a message that is blocked or impure (its
- * handler tried a side effect), whose wait must not delay them.
+ * Returns whether a crash is recorded at once against the message that was running, which needs a fixed batch size.
+ * Otherwise the earlier messages first commit in a shorter batch. They also do so:
+ *
+ * - if the failure came after the last handler (`isFinishing`), so that any message may be at fault;
+ * - after a timeout, or if a limit or an index has rejected the data, because they may have caused that;
+ * - if the message is blocked or its handler has tried a side effect, because its wait must not delay them.
  */
-const isRecordedMidBatch = (
+const canBlameAtOnce = (
   server: ServerInstance,
   { isFinishing }: ConsumerState,
   error: HandlerCrash | UnreadableState | BackendError
@@ -188,11 +188,11 @@ const isRecordedMidBatch = (
   return !isInstanceOf(Cause.squash(error.cause), HandlerTimeout) && !hasRejectedData(error.cause)
 }
 
-/** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
-const runActionsAndLockedSection = <E>(
+/** Runs the actions of a committed batch, and then its locked handler. Actions receive the state after the batch. */
+const runSideEffects = <E>(
   server: ServerInstance,
   { acquired, applied }: Extract<BatchResult, { _tag: "Processed" }>,
-  runSection: RunLockedSection<E>
+  runLockedHandler: RunLockedHandler<E>
 ): Effect.Effect<void, BackendError | UnreadableState | E> => {
   record(server, server.metrics.batchSize, applied.length)
   const steps: Array<Effect.Effect<void>> = []
@@ -201,12 +201,12 @@ const runActionsAndLockedSection = <E>(
     const message = { id: delivery.input.id, span: handled!.span, requests: actions.ordinary }
     steps.push(runActions(server, message, applied.at(-1)!.state))
   }
-  if (steps.length === 0) return acquired === undefined ? Effect.void : runSection(acquired)
+  if (steps.length === 0) return acquired === undefined ? Effect.void : runLockedHandler(acquired)
   const run = Effect.all(steps, { discard: true })
   if (acquired === undefined) return run
   return Effect.flatMap(
     runWhileLocked(server, acquired, run),
-    (isHeld) => isHeld ? runSection(acquired) : Effect.void
+    (isHeld) => isHeld ? runLockedHandler(acquired) : Effect.void
   )
 }
 

@@ -1,13 +1,13 @@
 /**
- * Reports the result of a direct message to its sender, and runs its actions or its locked handler. A direct message is
- * an inline call (one that the caller's process handles if the queue is empty) or an out-of-band message (priority or
- * info, which overtakes the queue). It has bypassed the queue, so no consumer does this work for it.
+ * Does for a direct message what the consumer does for a queued one after its transaction: it tells the sender the
+ * result, runs the actions or the locked handler, and deals with a crash. A direct message has bypassed the queue, as
+ * an inline call or an out-of-band message (priority or info), so no consumer would do this for it.
  *
  * Owner: one fiber per message that has such work, which shutdown waits for.
  *
- * 1. A crash of an inline call counts as its first delivery attempt, unless it blocks the message: the cause lies
- *    elsewhere, as with another server's full queue. The call is then enqueued or dead-lettered. The crash of an impure
- *    handler, one that tried a side effect, counts only when the call reaches the head of the queue.
+ * 1. An inline call that crashes is enqueued or dead-lettered, and the crash counts as its first delivery attempt. It
+ *    does not count if the cause lies elsewhere, as with another server's full queue. If the handler has tried a side
+ *    effect, the crash counts only when the call reaches the head of the queue.
  * 2. An out-of-band message that crashes is lost, and its sender receives an error.
  * 3. A call whose handler defers its reply or acquires the lock waits like a queued call, and any process can reply to
  *    it.
@@ -115,7 +115,7 @@ export const forkInServer = (
 
 /**
  * Reports a failure that occurred after the sender received its result. Typed errors other than `BackendError` come
- * from the locked section, which has already logged them.
+ * from `runLocked`, which has already logged them.
  */
 const logLateFailure = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   cause.reasons.every((reason) => reason._tag === "Fail" && !isInstanceOf(reason.error, BackendError))
@@ -141,7 +141,7 @@ export const encodeAsQueued = (
     key
   })
 
-/** Reports a committed message, and runs its actions or, if it acquired the lock, its locked section. */
+/** Reports a committed message, and runs its actions or, if it acquired the lock, its locked handler. */
 export const reportApplied = (
   server: ServerInstance,
   sender: Sender,
@@ -158,7 +158,7 @@ export const reportApplied = (
   if (acquired !== undefined) {
     const { permit } = sender
     sender.permit = undefined
-    const run = Effect.onExitPrimitive(runLockedSection(server, sender, acquired, permit), () => {
+    const run = Effect.onExitPrimitive(runLockedAndReport(server, sender, acquired, permit), () => {
       permit?.release()
     })
     forkInServer(server, sender, run)
@@ -172,8 +172,8 @@ export const reportApplied = (
   report(sender, isPending ? REPLY_PENDING : { _tag: "Handled", reply })
 }
 
-/** Runs the locked section and reports its result as the result of the message. */
-const runLockedSection = Effect.fnUntraced(function*(
+/** Runs the locked handler, releases the lock, and reports the outcome as the result of the message. */
+const runLockedAndReport = Effect.fnUntraced(function*(
   server: ServerInstance,
   sender: Sender,
   acquired: AcquiredLock,
@@ -209,7 +209,7 @@ const runLockedSection = Effect.fnUntraced(function*(
 
 type ServerFailure = BackendError | UnreadableState | ServerKilled
 
-/** Fails with an error that the message did not cause. Stops the handle if the server was killed or is unreadable. */
+/** Fails with an error that the message did not cause. Stops the server if it was killed or is unreadable. */
 const failServer = (server: ServerInstance, error: ServerFailure): Effect.Effect<never, DirectFailure> => {
   if (error._tag === "ServerKilled") stopKilled(server)
   if (error._tag !== "Unreadable") return Effect.fail(error)
@@ -233,8 +233,8 @@ export const reportFailure = (server: ServerInstance, sender: Sender, error: Ser
 }
 
 /**
- * Fails an inline call that was still waiting when the handle stopped. If the server's host is still running, the call
- * is enqueued instead, and the host activates the server again.
+ * Fails an inline call that was still waiting when its server stopped in this process. If the server's host is still
+ * running, the call is enqueued instead, and the host activates the server again.
  */
 export const refuseAfterStop = (server: ServerInstance, sender: Sender): void => {
   const isHostRunning = server.hostServices !== undefined && !Deferred.isDoneUnsafe(server.hostServices.ended)
@@ -256,6 +256,7 @@ export const enqueueUnlessKilled = (server: ServerInstance, sender: Sender): voi
   forkInServer(server, sender, run)
 }
 
+/** Decides whose `fault` a failure is, and the message's `fate`: a retry, a wait for a fix, a dead letter or a drop. */
 export const judgeDirect = ({ options }: ServerInstance, { toEnvelope }: Sender, failure: Failure): Verdict => {
   const isInline = toEnvelope !== undefined
   const place = isInline ? "inline" : "outOfBand"
@@ -279,10 +280,10 @@ const handleCrash = Effect.fnUntraced(function*(
   const isEnqueued = fate === "retry" || fate === "awaitFix"
   if (!isEnqueued) forgetImpure(server, sender.input)
   logs.flush()
-  // The call waits in its own server's queue until the blockage ends.
+  // The message is not at fault, so it waits in the queue until the cause, such as another full queue, has gone.
   if (isEnqueued && fault === "outside") return report(sender, { ...ENQUEUE, wasAttempted: true })
   if (isEnqueued) rememberCrash(server, description)
-  // The consumer records and logs the remembered crash, without running the handler again.
+  // Only a fix of the code can help. The consumer records and logs this crash, without running the handler again.
   if (fate === "awaitFix") return report(sender, { ...ENQUEUE, wasAttempted: true })
   record(server, server.metrics.outcomes[fault === "data" ? "rejected" : "crash"], 1)
   if (fate === "drop") {

@@ -1,7 +1,9 @@
 /**
  * The metrics that show a backlog: the length of a definition's queues, the age of their oldest message, and the
- * lateness of timers. Consumers report what their batches read. Background samplers use `measureQueues` for the queues
- * that no batch is reading.
+ * lateness of timers. Each server or host sets its own value, and a gauge shows their sum or their maximum.
+ *
+ * A consumer reports what its batch has read anyway (`recordGauges`). A queue that no batch reads would then look
+ * empty, so background samplers measure such queues (`measureQueues`).
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -19,7 +21,7 @@ export interface QueueSample {
   readonly oldestMillis: number
 }
 
-/** A server, or a host, which has no keys. */
+/** Whoever reports a value: one server, or a host for all its servers. Only a server has `keys`. */
 export interface GaugeSource {
   readonly context: Context.Context<never>
   readonly definition: { readonly name: string }
@@ -46,6 +48,7 @@ export const timerLatenessGauge = new CombinedGauge(
   "max"
 )
 
+/** Replaces the values that `source` contributes to the gauges. */
 export const setGauges = (source: GaugeSource, { oldestMillis, queueLength }: Partial<QueueSample>): void => {
   const { definition, keys, tenant } = source
   const labels = { server: definition.name }
@@ -55,7 +58,10 @@ export const setGauges = (source: GaugeSource, { oldestMillis, queueLength }: Pa
   if (oldestMillis !== undefined) ageGauge.set(source, labels, oldestMillis)
 }
 
-/** Records what a batch has read. The length of a hosted server's queue is already part of its host's sample. */
+/**
+ * Sets the gauges to what a batch has read, and adds that to the tenant's activity charts. A hosted server reports the
+ * length 0 to the gauge, because its host's sampler already counts its queue.
+ */
 export const recordGauges = (
   server: GaugeSource & { readonly runsOnHostOrGuest: boolean },
   sample: Partial<QueueSample>
@@ -89,7 +95,10 @@ const readHeadAge = (tx: Attempt, { allItems }: ServerKeys): Effect.Effect<numbe
     return sentMillis ? Math.max(0, tx.timeMillis - sentMillis) : 0
   })
 
-/** Measures queues with snapshot reads, which it counts. Only the first ones that have messages get an age. */
+/**
+ * Measures queues with snapshot reads, and also returns an estimate of the number of those reads. Only the first
+ * `SAMPLED_HEADS` queues that have messages get an age.
+ */
 export const measureQueues = Effect.fnUntraced(function*(tx: Attempt, queues: ReadonlyArray<ServerKeys>) {
   const lengths = yield* allReads(queues.map((keys) => Queue.length(tx, keys)))
   const aged = new Set(queues.filter((_, index) => lengths[index]! > 0).slice(0, SAMPLED_HEADS))

@@ -11,10 +11,11 @@
  *    - that of the process, during its inline attempt or its enqueue;
  *    - that of its definition, until a host has reached it (`hostLoad.ts`);
  *    - that of its server, until it is handled (`serverLine.ts`). Calls that may lock have a separate, lower one.
- * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does. The wait
- *    is shorter while most callers leave before their timeout (`patience.ts`).
+ * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does. If
+ *    most callers abort sooner, as HTTP clients can, their real wait replaces the timeout here (`patience.ts`).
  * 3. A sent call that waits for something other than a busy host, such as a lock, stops counting against the limit of
- *    its definition. It therefore delays no call to another server (`queuedCalls.ts`).
+ *    its definition. It therefore delays no call to another server. A _review_ of the queues finds such calls
+ *    (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own (`nested`). Otherwise the calls that wait for such
  *    a handler could hold all tickets while the handler waits for one.
  * 5. The limit of the process is separate from the limit on concurrent transactions (`store/overload/storeLoad.ts`). An
@@ -65,9 +66,11 @@ const MAX_WAIT_FRACTION = 0.5
 /** A wait may end early by this part of its length, so that the waiting calls share timers. */
 const TIMER_RESOLUTION_FRACTION = 0.004
 
+/** The calls of one tenant layer to the servers of one definition. */
 class Admission implements LineGroup {
   readonly process: ProcessLoad
   readonly tenant: TenantRuntime
+  /** The waiting and the unanswered calls of each server, by the server's key prefix. */
   readonly lines = new Map<string, ServerLine>()
   readonly queuedLines = new Set<ServerLine>()
   readonly patience: Patience
@@ -117,7 +120,7 @@ class Admission implements LineGroup {
     return getOrCreate(this.lines, keys.prefixString, () => new ServerLine(this, keys))
   }
 
-  /** Starts the review, unless it is running: a loop that reads the servers' queues to find the calls of (3). */
+  /** Starts the loop that reads the servers' queues to find the calls of invariant 3, unless it is running. */
   review(context: Context.Context<never>): void {
     if (this.isReviewing || this.process.store === undefined) return
     this.isReviewing = true
@@ -163,7 +166,8 @@ const registries = sharedValue("admissions", () => ({ outer: makeRegistry(), nes
 
 const getAdmission = (fiber: Fiber.Fiber<unknown, unknown>, { definition, tenant }: ClientTarget): Admission => {
   const clock = fiber.getRef(Clock.Clock)
-  const registry = fiber.getRef(CurrentExecution) === undefined ? registries.outer : registries.nested
+  const isCalledFromServer = fiber.getRef(CurrentExecution) !== undefined
+  const registry = isCalledFromServer ? registries.nested : registries.outer
   const processClock = getScheduler(clock)?.clock ?? clock
   const admissionsOfStore = registry(processClock)(tenant.backend)
   return admissionsOfStore(tenant)(definition)
@@ -202,8 +206,8 @@ export const withAdmission = <A, E>(
     return Effect.flatMap(wait, (): Effect.Effect<A, E | AdmissionError> => {
       const waitedMillis = Math.floor(admission.process.now() - startMillis)
       const { gate } = target.tenant
-      // The gate may have closed during the wait, as it does when the tenant is paused. That is no overload, so the
-      // call leaves its line, and `passGate` either fails it or lets it apply again.
+      // The tenant may have stopped its work (closed its gate) during the wait, as in a pause. That is no overload, so
+      // the call leaves its line, and `passGate` either fails it or lets it ask for admission again.
       const isHeld = gate.isClosed && isHeldByGate(target, fiber)
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
       if (!isHeld && call.ticket !== undefined && waitedMillis <= maxWaitMillis) {

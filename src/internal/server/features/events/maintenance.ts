@@ -1,9 +1,13 @@
 /**
- * The background work of a definition's event logs: retention, which deletes (trims) expired events, and the cleaner,
- * which deletes the events of killed servers (`features/events/removal.ts`).
+ * Runs the two loops without which a definition's event logs would grow forever. _Retention_ deletes expired events.
+ * The _cleaner_ deletes the events of killed servers, which the kill itself only hides. `removal.ts` has their
+ * transactions.
  *
- * Owner: the hosts, started servers and projections of the definition share one instance per tenant layer. A layer that
- * emits events with a retention keeps it until the layer closes, unless it has the definition's `layerInline`.
+ * A process that only emits events runs the loops too, if the events expire, because no host may be running. With the
+ * definition's `layerInline`, it leaves them to the hosts.
+ *
+ * Owner: the hosts, started servers and projections of the definition share one instance per tenant layer. An instance
+ * that an emitted event has started lasts until the layer closes.
  *
  * 1. The loops wait for a watch key or for the time at which the oldest event expires. They do not poll.
  * 2. Every process may run them. A process that keeps conflicting with another one backs off, and leaves the work to
@@ -36,11 +40,11 @@ import { cleanKilledLogs, findTrimmable, trimExpired } from "./removal.ts"
 /** An event is cheap to delete, so this many take about as long as a batch of other cleanup. */
 const BATCH_EVENTS = 500
 
-/** The minimum time between two trims, so that a steady stream of events is trimmed in batches. */
+/** The minimum time between two runs of retention, so that a steady stream of events is deleted in batches. */
 const trimIntervalMillis = (retentionMillis: number): number => Math.min(retentionMillis / 10, 1_000)
 
 /** Runs one transaction of the cleaner, and returns whether it has finished. `loop` then waits for the next kill. */
-const clean = Effect.fnUntraced(function*(batch: RunBatch, keys: DefinitionEventKeys, loop?: WatchLoop) {
+const cleanBatch = Effect.fnUntraced(function*(batch: RunBatch, keys: DefinitionEventKeys, loop?: WatchLoop) {
   const { isDone, removed } = yield* batch((tx, limit) =>
     Effect.mapEager(cleanKilledLogs(tx, keys, limit), (result) => {
       if (result.isDone) loop?.watch(tx, keys.killWatch)
@@ -51,7 +55,11 @@ const clean = Effect.fnUntraced(function*(batch: RunBatch, keys: DefinitionEvent
   return isDone
 })
 
-const trim = Effect.fnUntraced(
+/**
+ * Runs one transaction of retention, and returns the time of the next. That is `Infinity` if `loop` must instead wait
+ * for a new event, or for a projection to consume the expired ones.
+ */
+const deleteExpiredBatch = Effect.fnUntraced(
   function*(batch: RunBatch, keys: DefinitionEventKeys, retentionMillis: number, loop: WatchLoop) {
     const { next, removed } = yield* batch((tx, limit) =>
       Effect.mapEager(trimExpired(tx, keys, retentionMillis, limit), (result) => {
@@ -67,10 +75,10 @@ const trim = Effect.fnUntraced(
 
 /** Describes the events that are due to be deleted, for a test that waits until everything is idle. */
 const describeDueWork = Effect.fnUntraced(function*(tx: Attempt, keys: DefinitionEventKeys, retentionMillis: number) {
-  const killed = yield* Floors.of(keys).has(tx, [], "snapshot")
+  const hasKilledLogs = yield* Floors.of(keys).has(tx, [], "snapshot")
   const expired = (yield* findTrimmable(tx, keys, retentionMillis + trimIntervalMillis(retentionMillis))).rows
   return [
-    ...killed ? [`${keys.name}: the events of killed servers are being deleted`] : [],
+    ...hasKilledLogs ? [`${keys.name}: the events of killed servers are being deleted`] : [],
     ...expired.length > 0 ? [`${keys.name}: expired events are being deleted`] : []
   ]
 })
@@ -91,7 +99,8 @@ export const startEventMaintenance = (
     yield* startSweeper(tenant, {
       ...cleanerOptions(name),
       batchSize: BATCH_EVENTS,
-      pass: (batch, loop) => Effect.map(clean(batch, keys, loop), (isDone) => isDone ? Infinity : -Infinity)
+      // A pass returns the time of the next one.
+      pass: (batch, loop) => Effect.map(cleanBatch(batch, keys, loop), (isDone) => isDone ? Infinity : -Infinity)
     })
     if (events.retentionMillis === Infinity) return
     ensureRemovalGauge(tenant, serverRemovals)
@@ -100,16 +109,16 @@ export const startEventMaintenance = (
       name: `${name}: the retention of events`,
       batchSize: BATCH_EVENTS,
       minDelayMillis: trimIntervalMillis(events.retentionMillis),
-      pass: (batch, loop) => trim(batch, keys, events.retentionMillis, loop)
+      pass: (batch, loop) => deleteExpiredBatch(batch, keys, events.retentionMillis, loop)
     })
   })
   return acquireShared(tenant, events, withTenantScope(tenant, start))
 }
 
-/** The number of guests (`layerInline`) that a tenant layer has, by the name of their definition. */
+/** The number of `layerInline` layers (_guests_) that a tenant layer has, by the name of their definition. */
 const guestCounts = memoizeAcrossCopies("guestCounts", (_services: Keyspace["services"]) => new Map<string, number>())
 
-/** Registers a guest, so that its tenant layer's emits start no background work. Returns a function that ends this. */
+/** Keeps `ensureRetention` from starting the loops in this tenant layer, until the returned function is called. */
 export const leaveRetentionToHosts = ({ services }: Keyspace, name: string): () => void => {
   const counts = guestCounts(services)
   counts.set(name, (counts.get(name) ?? 0) + 1)
@@ -130,7 +139,7 @@ export const ensureRetention = ({ services }: Keyspace, definition: Definition):
 /** Deletes the events of a definition's killed servers. */
 export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
   Effect.repeat(
-    retryIdempotent(clean(makeRunBatch(tenant, { batchSize: BATCH_EVENTS }), getEventKeys(tenant.prefix, name))),
+    retryIdempotent(cleanBatch(makeRunBatch(tenant, { batchSize: BATCH_EVENTS }), getEventKeys(tenant.prefix, name))),
     { until: (isDone) => isDone }
   )
 

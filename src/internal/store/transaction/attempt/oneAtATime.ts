@@ -1,9 +1,14 @@
 /**
- * Keeps the fibers of one transaction from interleaving operations that read a row and then write it. Conflicts protect
- * such an operation only from other transactions. A semaphore would deadlock with `callTx`, which can park its holder.
+ * Keeps the fibers of one transaction from interleaving operations that read a row and then write it. For example, two
+ * fibers add a job with the same id, both read that it does not exist, and both create it. Conflicts do not prevent
+ * that, because they arise only between transactions.
  *
- * It prevents this sequence: two fibers add a job with the same id, both read that it does not exist, and both create
- * it.
+ * So all other fibers of the transaction are paused while such an operation runs. A semaphore would deadlock, because
+ * `callTx` pauses the other fibers too, and one of them could be holding the permit.
+ *
+ * On a remote store, 100 operations in a row would take 100 round trips. The first read that goes to the store
+ * therefore also fetches the keys of the waiting operations. A _look-ahead_, a trial run that never commits, finds
+ * those keys.
  *
  * Owner: the calling fiber. The operations must validate before they write, because nothing is rolled back.
  */
@@ -27,12 +32,12 @@ const fetchForWaiting = (tx: Attempt): void =>
     return waiting.length === 0 ? undefined : () => Effect.all(waiting, { discard: true })
   })
 
-/** An operation that cannot name its keys only yields, so that concurrent ones are waiting when it first reads. */
+/** The default `prefetch`. It only yields, so that concurrent operations are already waiting at the first read. */
 const letOthersArrive = () => Effect.yieldNow
 
 /**
- * Runs an operation while the other fibers of its transaction are parked. On a remote store, `prefetch` runs before
- * that, so that concurrent operations still share their round trips.
+ * Runs an operation while the other fibers of its transaction are paused. On a remote store, `prefetch` runs before
+ * that pause, so that concurrent operations can fetch their keys together.
  */
 export const oneAtATime = <A, E>(
   operation: Effect.Effect<A, E, Transaction>,
@@ -40,11 +45,12 @@ export const oneAtATime = <A, E>(
 ): Effect.Effect<A, E, Transaction> =>
   withAttempt((tx, context): Effect.Effect<A, E, Transaction> => {
     const scheduler = Context.get(context, Scheduler.Scheduler)
-    // A fiber with another scheduler is already in an exclusive section. A look-ahead is a trial run that never
-    // commits.
+    // The fibers of a transaction are paused through their `CountingScheduler`. A fiber with another scheduler already
+    // runs while they are paused, and the writes of a look-ahead are discarded.
     if (!(scheduler instanceof CountingScheduler) || tx.isLookAhead) return operation
-    const section = exclusiveSection(tx, scheduler, context as Context.Context<Transaction>, operation, "keep")
-    if (!tx.keyspace.backend.isRemote) return section
+    // With "keep", the writes of an operation that fails are not rolled back.
+    const runAlone = exclusiveSection(tx, scheduler, context as Context.Context<Transaction>, operation, "keep")
+    if (!tx.keyspace.backend.isRemote) return runAlone
 
     const trial = Effect.exit(operation)
     const waiting = waitingOperations(tx)
@@ -52,6 +58,6 @@ export const oneAtATime = <A, E>(
     return Effect.flatMap(prefetch(tx), () => {
       waiting.delete(trial)
       if (waiting.size > 0 && tx.onMiss === undefined) fetchForWaiting(tx)
-      return section
+      return runAlone
     })
   })

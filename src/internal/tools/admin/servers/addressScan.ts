@@ -1,15 +1,13 @@
 /**
- * Finds the addresses of servers for the lists of tools, in key order and with snapshot reads. A scan's position is
- * always a key under `serversPrefix`, even if an index has found the server, so that one cursor serves several indexes.
- * One of these holds the *ready markers*, the keys that tell hosts which servers have pending work.
+ * Finds the servers that the lists of tools show, as addresses: a definition's name and a tuid. `scanAddresses` visits
+ * every server. That would be too slow for finding the few that are _stuck_, and need an operator, among millions.
  *
- * A hosted server can be stuck only if it has a ready marker, a dead letter, a load failure, a problem in a secondary
- * index, or an open or dead durable action. Each of these has an index, so the search for stuck servers reads nothing of
- * an idle hosted server. Started servers have no
- * ready markers, so each of them is a candidate.
+ * `scanStuckCandidates` therefore reads indexes. A hosted server can be stuck only if it has pending work, a dead
+ * letter, a load failure, a problem in a secondary index, or an open or dead durable action, and each of these has an
+ * index. The pending work of started servers has none, so each of them is a candidate.
  *
- * An *address* is the name of a definition and a tuid. A *hosted* server is run on demand by hosts, and a *started* one
- * by the application. A server is *stuck* if it has a problem that needs an operator.
+ * Both scans go in key order, with snapshot reads. A scan's _position_ is always a key under `serversPrefix`, even if
+ * an index has found the server, so that one cursor serves all indexes.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -74,8 +72,8 @@ const min = (a: Uint8Array, b: Uint8Array): Uint8Array => Tuple.compareBytes(a, 
 
 const max = (a: Uint8Array, b: Uint8Array): Uint8Array => Tuple.compareBytes(a, b) > 0 ? a : b
 
-/** Replaces the prefix `from` of a key with `to`. */
-const rebase = (key: Uint8Array, from: Uint8Array, to: Uint8Array) => Bytes.concat(to, key.subarray(from.length))
+/** Translates between a position and the key of the same server in an index. */
+const replacePrefix = (key: Uint8Array, from: Uint8Array, to: Uint8Array) => Bytes.concat(to, key.subarray(from.length))
 
 /**
  * Finds the definition at or after a position. Returns its name, which a damaged key lacks, and the position after it.
@@ -83,30 +81,33 @@ const rebase = (key: Uint8Array, from: Uint8Array, to: Uint8Array) => Bytes.conc
  * have either without the other.
  */
 const nextDefinition = Effect.fnUntraced(function*(tx: Attempt, { begin, end }: Tuple.KeyRange) {
-  const servers = serversPrefix(tx.prefix)
-  const found = yield* Effect.forEach([servers, definitionsPrefix(tx.prefix)], (prefix) =>
+  const root = serversPrefix(tx.prefix)
+  const found = yield* Effect.forEach([root, definitionsPrefix(tx.prefix)], (prefix) =>
     Effect.map(
-      tx.getRange(rebase(begin, servers, prefix), Ranges.endOf(prefix), { limit: 1, snapshot: true }),
-      (rows) => rows.map(({ key }) => rebase(key, prefix, servers))
+      tx.getRange(replacePrefix(begin, root, prefix), Ranges.endOf(prefix), { limit: 1, snapshot: true }),
+      (rows) => rows.map(({ key }) => replacePrefix(key, prefix, root))
     ), { concurrency: 2 })
   const [key] = found.flat().toSorted(Tuple.compareBytes)
   if (key === undefined || Tuple.compareBytes(key, end) >= 0) return undefined
-  const [name] = unpackOrEmpty(key, servers)
+  const [name] = unpackOrEmpty(key, root)
   return typeof name === "string"
-    ? { name, next: Ranges.endOf(Tuple.pack([name], servers)) }
+    ? { name, next: Ranges.endOf(Tuple.pack([name], root)) }
     : { name: undefined, next: Bytes.keyAfter(key) }
 })
 
 /** Reads the first tuids of an index, from a range of positions in one definition. */
 const readIndex = (tx: Attempt, name: string, index: Uint8Array, { begin, end }: Tuple.KeyRange, limit: number) => {
-  const servers = Tuple.pack([name], serversPrefix(tx.prefix))
-  const read = tx.getRange(rebase(begin, servers, index), rebase(end, servers, index), { limit, snapshot: true })
+  const definitionPrefix = Tuple.pack([name], serversPrefix(tx.prefix))
+  const read = tx.getRange(replacePrefix(begin, definitionPrefix, index), replacePrefix(end, definitionPrefix, index), {
+    limit,
+    snapshot: true
+  })
   return Effect.map(read, (rows): Omit<AddressBatch, "scanned"> => ({
     addresses: rows.flatMap(({ key }) => {
       const tuid = decodeIndexTuid(key, index)
       return tuid === undefined ? [] : [{ name, tuid }]
     }),
-    next: rows.length < limit ? undefined : Ranges.endOf(rebase(rows.at(-1)!.key, index, servers))
+    next: rows.length < limit ? undefined : Ranges.endOf(replacePrefix(rows.at(-1)!.key, index, definitionPrefix))
   }))
 }
 
@@ -119,8 +120,8 @@ export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, 
   const found = current ?? (yield* nextDefinition(tx, { begin, end }))
   if (found?.name === undefined) return { addresses: [], scanned: 0, next: found?.next }
   const { name } = found
-  const servers = Tuple.pack([name], root)
-  const matching = Ranges.nestedSubtree(prefix, servers)
+  const definitionPrefix = Tuple.pack([name], root)
+  const matching = Ranges.nestedSubtree(prefix, definitionPrefix)
   const range = { begin: max(begin, matching.begin), end: min(end, matching.end) }
   const afterDefinition = Tuple.compareBytes(found.next, end) < 0 ? found.next : undefined
   if (Tuple.compareBytes(range.begin, range.end) >= 0) return { addresses: [], scanned: 0, next: afterDefinition }
@@ -134,14 +135,14 @@ export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, 
   )
   const others = [...yield* outboxTuidPrefixes(tx, name, DeadActions), ...problems].map(read)
   const parts = yield* allReads([...sources, ...others])
-  const { addresses, next } = mergeSources(parts, servers, range.end, limit)
+  const { addresses, next } = mergeSources(parts, definitionPrefix, range.end, limit)
   return { addresses, scanned: addresses.length, next: Tuple.equalsBytes(next, range.end) ? afterDefinition : next }
 })
 
-/** Returns the first distinct addresses that several sources have found under the prefix `servers`, and the next position. */
+/** Returns the first distinct addresses that several sources have found in one definition, and the next position. */
 const mergeSources = (
   parts: ReadonlyArray<Omit<AddressBatch, "scanned">>,
-  servers: Uint8Array,
+  definitionPrefix: Uint8Array,
   end: Uint8Array,
   limit: number
 ) => {
@@ -149,7 +150,7 @@ const mergeSources = (
   const readUpTo = parts.reduce((position, { next }) => min(position, next ?? position), end)
   const byKey = new Map<string, Address>()
   for (const address of parts.flatMap(({ addresses }) => addresses)) {
-    byKey.set(Bytes.toLatin1(Tuple.pack([address.tuid], servers)), address)
+    byKey.set(Bytes.toLatin1(Tuple.pack([address.tuid], definitionPrefix)), address)
   }
   const keys = [...byKey.keys()].filter((key) => key < Bytes.toLatin1(readUpTo)).toSorted()
   return {
@@ -163,9 +164,9 @@ const definitionAt = (position: Uint8Array, root: Uint8Array) => {
   // A name ends with the first zero byte that is not escaped, and a tuid follows it.
   const last = position.findIndex((byte, index) => index >= root.length && byte === 0 && position[index + 1] !== 0xff)
   if (last === -1) return undefined
-  const servers = position.slice(0, last + 1)
-  const [name] = unpackOrEmpty(servers, root)
-  return typeof name === "string" ? { name, next: Ranges.endOf(servers) } : undefined
+  const definitionPrefix = position.slice(0, last + 1)
+  const [name] = unpackOrEmpty(definitionPrefix, root)
+  return typeof name === "string" ? { name, next: Ranges.endOf(definitionPrefix) } : undefined
 }
 
 /** Returns the names of up to `limit` definitions, and whether there are more. */

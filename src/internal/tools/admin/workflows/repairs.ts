@@ -1,13 +1,17 @@
 /**
- * Implements `workflows give-up`, `workflows terminate` and `workflows resume`. The first two can leave a customer charged,
- * and a forced `resume` can refund twice. Each therefore refuses an execution that it is not meant for, and names the
- * command that is.
+ * Implements the commands with which an operator repairs an execution that cannot go on:
  *
- * A _run_ is one pass of a process through the workflow's function. A _request_ is a call of `DgenWorkflow.compensable`.
+ * - `workflows give-up` skips the compensations and finalizers that have failed, and runs the others.
+ * - `workflows terminate` ends the execution without its compensations.
+ * - `workflows resume` runs it again now.
  *
- * 1. A decision revokes the lease of a run in progress, and no later run works on what the decision has listed. The list is
- *    therefore final, and is stored with the decision.
- * 2. The requests are read with conflicts. Otherwise that run could send another request before the decision commits.
+ * The first two can leave a customer charged, and a forced `resume` can refund twice. Each therefore refuses an
+ * execution that it is not meant for, and names the command that is. The first two also return what the operator must
+ * undo by hand: the _requests_ of `DgenWorkflow.compensable` that may still be in effect. That list must be complete:
+ *
+ * 1. `give-up` and `terminate` revoke the lease of a run in progress, and no later run works on the listed requests.
+ *    The list is therefore final, and is stored in the same transaction.
+ * 2. The requests are read with conflicts. Otherwise that run could send another request before the command commits.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -152,7 +156,10 @@ const requireState = (tx: Attempt, address: Layout.Address) =>
 
 // --- the commands ---
 
-/** Reads what a decision needs. The state comes last, because another fiber of the transaction may change it meanwhile. */
+/**
+ * Reads what `giveUp` and `terminate` need: the requests that may be in effect (`open`), and what earlier commands have
+ * left to settle (`earlier`). The state comes last, because another fiber of the transaction may change it meanwhile.
+ */
 const readForDecision = Effect.fnUntraced(function*({ id, workflow }: Layout.Address) {
   const tx = yield* CurrentAttempt
   const address = { workflow, id }
