@@ -3,6 +3,10 @@
  * other store. A queue is the job type `["PersistedQueue", name]`, and an element is a job. A completed element is a
  * finished job and a failed one is a dead job. Both remain, and reserve their id, until `cleanup` removes them.
  *
+ * With a `DurableQueue`, a workflow offers an element and waits until a worker stores its result. The element has a
+ * token that names the waiting execution. An execution can be replayed, or removed and started again with the same id,
+ * so `offer` must tell a repeated offer from a new one.
+ *
  * This store does not get the schemas of elements, so it cannot record which parts are secret. Admin tools therefore
  * hide the whole element.
  */
@@ -53,6 +57,7 @@ const CONSUMER_IDLE_MILLIS = 30_000
 /** The data is JSON text, which can represent lone surrogates. It contains the id, because the job's id may be a digest. */
 const Data = Schema.fromJsonString(Schema.Struct({ id: Schema.String, element: Schema.optional(Schema.Unknown) }))
 
+/** All queues have the same options, those of `template`, and differ only in their job type. */
 const modelOf = (template: Model.JobTypeModel, name: string): Model.JobTypeModel => ({
   ...template,
   type: queueJobType(name)
@@ -76,7 +81,7 @@ const decodeDurableElement = Schema.decodeUnknownOption(Schema.Struct({ token: T
  * `run` is set if a workflow makes the offer. This dies if that workflow's execution is not stored here, because a
  * later one with its id could take the element for its own (`workflows/durableQueue/elementOwnership.ts`).
  */
-const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown, run: Run | undefined) {
+const readWaitingExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown, run: Run | undefined) {
   const token = Option.getOrUndefined(decodeDurableElement(element))?.token
   if (token === undefined) return undefined
   const address = { workflow: token.workflowName, id: token.executionId }
@@ -85,8 +90,8 @@ const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown,
     readHasOffered(tx, address, token.deferredName),
     readEntry(tx, address, "history", ["deferred", token.deferredName])
   ])
-  const own = run?.address.id === address.id ? run.lease.state : undefined
-  if (own !== undefined && own.startedAt !== state?.startedAt) {
+  const offererState = run?.address.id === address.id ? run.lease.state : undefined
+  if (offererState !== undefined && offererState.startedAt !== state?.startedAt) {
     const problem = "was removed, or its DurableQueue does not have the same tenant as DgenWorkflow.layer"
     return yield* Effect.die(new Error(`${formatAddress(address)} ${problem}`))
   }
@@ -94,6 +99,10 @@ const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown,
   return { startedAt: state.startedAt, isOpen: !isFinished(state), hasOffered, hasResult: result !== undefined }
 })
 
+/**
+ * Adds an element's job. An id that exists is ignored, unless its job must run again: it has ended and `deduplicate` is
+ * `"untilExecuted"`, or its result is missing. `run` is the workflow's run that makes the offer, if any.
+ */
 const offer = (
   model: Model.JobTypeModel,
   { deduplicate, delay, element, id, name }: Parameters<Store["offer"]>[0],
@@ -102,12 +111,12 @@ const offer = (
   Model.withJobScope(model, (jobScope, context) =>
     Effect.gen(function*() {
       const jobId = nameToElement(id)
-      const isDurable = name.startsWith(DURABLE_QUEUE_PREFIX)
-      const row = deduplicate === "untilExecuted" || isDurable ? yield* load(jobScope, jobId) : undefined
-      const execution = isDurable ? yield* readExecution(jobScope.tx, element, run) : undefined
+      const isDurableQueue = name.startsWith(DURABLE_QUEUE_PREFIX)
+      const row = deduplicate === "untilExecuted" || isDurableQueue ? yield* load(jobScope, jobId) : undefined
+      const execution = isDurableQueue ? yield* readWaitingExecution(jobScope.tx, element, run) : undefined
       if (execution?.hasResult) return
-      // In a `DurableQueue`, an element's `addedAt` is the start time of its execution. A removed execution with this
-      // id may have left one.
+      // A removed execution with the same id may have left its element, whose result this one must not get. In a
+      // `DurableQueue`, an element's `addedAt` is the start time of its execution, which tells the two apart.
       const isOfEarlierExecution = row !== undefined && execution?.hasOffered === false &&
         row.addedAt !== execution.startedAt
       if (isOfEarlierExecution) yield* eraseJob(jobScope, jobId)
@@ -171,6 +180,7 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
   const store = PersistedQueueStore.of({
     offer: (options) =>
       Effect.withFiber((fiber) => {
+        // The frame is set if the caller is a workflow's function or one of its activities.
         const frame = fiber.getRef(CurrentFrame)
         const commit = transact(tenant, offer(modelOf(template, options.name), options, frame?.run), AS_REQUEST).pipe(
           Effect.catch((cause) => {
@@ -197,6 +207,7 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
       const { addedAt, job } = yield* consumer.take(retryDelay)
       const { element, id } = job.data as typeof Data.Type
       if (name.startsWith(DURABLE_QUEUE_PREFIX)) {
+        // When this fiber reports the result, the engine looks here to check which execution it belongs to.
         takenElements.set(yield* Effect.fiber, { tenant, name: `${name}/${id}`, addedAt })
       }
       return { id, attempts: job.attempt, element }
@@ -210,10 +221,14 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
       }
     }, Effect.mapError((error) => failure("PersistedQueue: cleanup", error)))
   })
-  const check = refuseOtherTenant("DgenPersistence.layerPersistedQueue", tenant, "provide it together with that layer")
+  const requireOwnTenant = refuseOtherTenant(
+    "DgenPersistence.layerPersistedQueue",
+    tenant,
+    "provide it together with that layer"
+  )
   return PersistedQueueStore.of({
-    offer: (options) => Effect.andThen(check, store.offer(options)),
-    take: (options) => Effect.andThen(check, store.take(options)),
-    cleanup: (options) => Effect.andThen(check, store.cleanup(options))
+    offer: (options) => Effect.andThen(requireOwnTenant, store.offer(options)),
+    take: (options) => Effect.andThen(requireOwnTenant, store.take(options)),
+    cleanup: (options) => Effect.andThen(requireOwnTenant, store.cleanup(options))
   })
 })

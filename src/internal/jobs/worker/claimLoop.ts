@@ -1,16 +1,9 @@
 /**
- * The loop that leases the jobs of a type. One transaction writes the outcomes of the jobs that have ended and claims
- * further jobs, so a busy worker needs one commit for both. The loop then waits for an outcome, a free slot or a due
- * job. It runs no job itself, so that workers and the consumers of persisted queues can share it. They are its
- * _claimants_.
+ * The loop that takes the due jobs of a type, and stores their outcomes. A commit for each claim and each outcome would
+ * limit a worker's throughput. So one transaction writes the outcomes of the jobs that have ended (the _completions_),
+ * and claims further jobs. The loop then waits for an outcome, for room for another job, or for a due job.
  *
- * - `claim/` chooses the jobs.
- * - `claimBackoff.ts` delays a loop that loses its jobs to other processes.
- * - `leases.ts` renews the leases, and reports those that are lost.
- * - `completer.ts` collects the outcomes, and writes them.
- *
- * A _completion_ is a job's outcome that is yet to be written. A _slot_ is the claimant's room for one job. A _scan_ is
- * a claim's pass over the queues of due jobs, of which each concurrency key has one.
+ * The loop runs no job itself. It hands the jobs to its _claimant_: a worker, or the consumer of a persisted queue.
  *
  * Owner: the claimant, in whose scope the loop and its heartbeats live.
  *
@@ -73,7 +66,7 @@ export type Obstacle = "stopping" | "retryingCompletions" | "full" | "shortOfCpu
 /** How an iteration has ended. After `"busy"` the next one starts at once. With `"drained"`, it has claimed all that it may. */
 export type Status = "busy" | "drained" | Obstacle
 
-/** An iteration whose transaction has committed in `millis`. */
+/** An iteration that has committed in `millis`. It has ended `completed` jobs, and asked for `requested` new ones. */
 export interface CommittedIteration {
   readonly completed: number
   readonly requested: number
@@ -103,10 +96,12 @@ export interface Claimant extends LeaseCallbacks {
 }
 
 /**
- * Returns whether a first attempt has marked a concurrency key as empty or at its limit. Its conflict may then have been
- * with a producer or the end of a run, and not with another claim, so it is repeated at once.
+ * Returns whether a first attempt has recorded that a concurrency key has no jobs left (`removals`) or is at its limit
+ * (`hasHeld`). Those writes also conflict with adding or ending a job. Another claim may therefore not be the cause of
+ * the conflict, and the attempt is repeated at once.
  */
-const hasMarkedKeys = (lost: ClaimAttempt): boolean => lost.conflicts === 0 && (lost.removals > 0 || lost.hasHeld)
+const hasMarkedKeyEmptyOrFull = (conflicted: ClaimAttempt): boolean =>
+  conflicted.conflicts === 0 && (conflicted.removals > 0 || conflicted.hasHeld)
 
 /**
  * Returns whether the completions, and not `claim`, have probably made the previous attempt conflict. They have if no
@@ -126,23 +121,24 @@ const haveCompletionsConflicted = Effect.fnUntraced(function*(
 })
 
 /** Returns whether a claim that has lost to another tries again at once. It does if it can take other jobs from a backlog. */
-const isWorthRetrying = (claim: ClaimResult, lost: ClaimAttempt): boolean => {
+const isWorthRetrying = (claim: ClaimResult, conflicted: ClaimAttempt): boolean => {
   const queues = new Set(
     claim.jobs.map(({ row }) => row.concurrencyKey === undefined ? "" : elementToMapKey(row.concurrencyKey))
   )
   return claim.hasMore && claim.jobs.length <= MAX_RETRIED_JOBS_PER_QUEUE * queues.size &&
-    lost.conflicts < MAX_IMMEDIATE_RETRIES
+    conflicted.conflicts < MAX_IMMEDIATE_RETRIES
 }
 
 export class ClaimLoop {
   readonly leases: LeaseManager
+  /** Delays the next claim after other processes have won the same jobs. */
   readonly backoff: ClaimBackoff
   readonly #claimant: Claimant
   readonly #completions: CompletionQueue
-  /** Opens when the loop has local work, such as an outcome to write or a free slot. */
+  /** Opens when the loop has local work, such as an outcome to write or room for another job. */
   readonly #wakeup = Latch.makeUnsafe(false)
   readonly #iteration = new WaitGroup()
-  /** What to wait for after a scan that has claimed all that it may. The next transaction clears it. */
+  /** What to wait for after a claim that has taken all the jobs that it may. The next transaction clears it. */
   #lastScan: ScanEnd | undefined
   #isDrained = false
 
@@ -232,30 +228,31 @@ export class ClaimLoop {
     const request = typeof plan === "string" ? undefined : plan
     // Several jobs can share one stored lease record. The records that have no job left after these completions are
     // deleted in the same transaction.
-    const spent = this.leases.findSpent(completions.map(({ leased }) => leased))
+    const emptiedRecords = this.leases.findSpent(completions.map(({ leased }) => leased))
     this.#lastScan = undefined
+    // There are groups only after recent conflicts (invariant 2).
     const groups = this.#completions.split(completions)
-    const rest = groups.length === 0 ? completions : yield* this.#writeGroups(completions, groups)
-    const exit = yield* Effect.exit(this.#transact(rest, spent, request, groups.length === 0))
+    const unwritten = groups.length === 0 ? completions : yield* this.#writeGroups(completions, groups)
+    const exit = yield* Effect.exit(this.#transact(unwritten, emptiedRecords, request, groups.length === 0))
     this.#isDrained = false
     if (Exit.isFailure(exit)) {
-      const dropped = this.#completions.recordFailure(rest, exit.cause)
+      const dropped = this.#completions.recordFailure(unwritten, exit.cause)
       if (dropped !== undefined) this.#settle([dropped], [dropped])
       if (isolator) yield* isolator.endScan([])
       return yield* Effect.failCause(exit.cause)
     }
 
     if (exit.value === undefined) {
-      for (const completion of rest) this.#completions.add(completion)
+      for (const completion of unwritten) this.#completions.add(completion)
       if (isolator) yield* isolator.endScan([])
       return "busy"
     }
 
-    const { claim, skipped, startMillis } = exit.value
+    const { claim, unrecorded, startMillis } = exit.value
     const millis = this.#now - startMillis
     this.#adapt({ completed: completions.length, requested: request?.limit ?? 0, claim, millis })
-    this.#settle(rest, skipped)
-    this.leases.forget(spent)
+    this.#settle(unwritten, unrecorded)
+    this.leases.forget(emptiedRecords)
     if (isolator) yield* isolator.endScan(claim?.jobs.map(({ job }) => job) ?? [])
     if (claim === undefined) return "busy"
 
@@ -287,9 +284,9 @@ export class ClaimLoop {
     const write = (group: ReadonlyArray<Completion>) =>
       Effect.map(
         runTransaction(tenant, (tx) => completeJobs({ model, tx, keys }, group), { maxAttempts: 1 }),
-        (skipped) => {
+        (unrecorded) => {
           for (const completion of group) written.add(completion)
-          this.#settle(group, skipped)
+          this.#settle(group, unrecorded)
         }
       )
     // The iteration's own transaction repeats a group that has failed, and so reports a failure that lasts.
@@ -307,39 +304,39 @@ export class ClaimLoop {
    */
   #transact(
     completions: ReadonlyArray<Completion>,
-    spent: ReadonlyArray<HeldRecord<LeasedJob>>,
+    emptiedRecords: ReadonlyArray<HeldRecord<LeasedJob>>,
     request: ClaimRequest | undefined,
     maySplit: boolean
   ) {
     const { model, runtime } = this.#claimant
     let startMillis = 0
     let claim: ClaimResult | undefined
-    return transactClaim(runtime, (tx, attempt, lost) =>
+    return transactClaim(runtime, (tx, attempt, conflicted) =>
       Effect.gen({ self: this }, function*() {
         const jobScope = { model, tx, keys: runtime.keys }
-        const lostMillis = this.#now - startMillis
+        const wastedMillis = this.#now - startMillis
         startMillis = yield* monotonicTimeMillis
-        if (lost !== undefined && !hasMarkedKeys(lost)) {
+        if (conflicted !== undefined && !hasMarkedKeyEmptyOrFull(conflicted)) {
           if (yield* haveCompletionsConflicted(jobScope, completions, claim)) {
             request = undefined
             this.#completions.recordConflict()
             if (maySplit && this.#completions.split(completions).length > 0) return undefined
-          } else if (claim !== undefined && claim.jobs.length > 0 && !isWorthRetrying(claim, lost)) {
+          } else if (claim !== undefined && claim.jobs.length > 0 && !isWorthRetrying(claim, conflicted)) {
             request = undefined
-            this.backoff.recordLoss(lostMillis, yield* Random.nextBetween(1.5, 2.5))
+            this.backoff.recordLoss(wastedMillis, yield* Random.nextBetween(1.5, 2.5))
           }
         }
         claim = undefined
-        const [, , skipped] = yield* allReads([
-          tx.prefetch(() => spent.flatMap((record) => keysOfRecord(jobScope, record))),
+        const [, , unrecorded] = yield* allReads([
+          tx.prefetch(() => emptiedRecords.flatMap((record) => keysOfRecord(jobScope, record))),
           request === undefined ? Effect.void : prefetchClaim(jobScope, runtime, request),
           completeJobs(jobScope, completions)
         ])
-        for (const { name } of spent) yield* closeRecord(jobScope, name)
-        if (request === undefined) return { claim, skipped, startMillis }
+        for (const { name } of emptiedRecords) yield* closeRecord(jobScope, name)
+        if (request === undefined) return { claim, unrecorded, startMillis }
         this.#claimant.isolator?.beginScan()
         claim = yield* claimJobs(runtime, model, tx, request, attempt)
-        return { claim, skipped, startMillis }
+        return { claim, unrecorded, startMillis }
       }))
   }
 
@@ -355,6 +352,7 @@ export class ClaimLoop {
     this.#isDrained = wasScanComplete && !claim.isPaused && !this.#isHoldingBack
   }
 
+  /** Ends the leases of these jobs, and tells each whether its outcome was stored. A lost lease prevents that. */
   #settle(completions: ReadonlyArray<Completion>, unrecorded: ReadonlyArray<Completion>): void {
     for (const completion of completions) {
       this.remove(completion.leased)

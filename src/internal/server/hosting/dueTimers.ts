@@ -1,9 +1,10 @@
 /**
- * The transaction that fires due alarms. An alarm is the stored entry that tells the hosts when a server's next timer is due.
- * Firing it enqueues the messages of the due timers, without loading the state.
- * Each alarm is read with a read conflict, so only one host fires it.
+ * Enqueues the messages of hosted servers' due timers. Such a server is usually not in memory, so nothing of its own
+ * could notice a timer. Instead, it has an _alarm_: an entry in an index, by which hosts find the servers with due
+ * timers. One transaction handles many alarms, and loads no state. It reads each with a read conflict, so only one host
+ * handles it.
  *
- * If work remains, `agenda.fireAlarm()` marks the server as ready, so that its next turn does the rest.
+ * Whatever this transaction cannot do is left to the server itself, which a host then loads and runs.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -39,7 +40,8 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   ])
   // A missing alarm was moved, or another host has fired it.
   const alarms = candidates.filter((_, index) => entries[index] !== undefined)
-  // `fireEach` handles one server after another. A look-ahead fetches the reads of all of them together.
+  // `fireEach` would need round trips for each server. A look-ahead is a dry run of it, which finds the keys that it
+  // reads, and fetches them together.
   if (alarms.length > 1) lookAheadOnMiss(tx, indexes, () => () => fireEach(definition, alarms))
   yield* fireEach(definition, alarms)
 })
@@ -53,19 +55,24 @@ const fireEach = Effect.fnUntraced(function*(
   for (const { keys, entryKey } of alarms) {
     tx.clear(entryKey)
     if (keys === undefined) continue
+    // The agenda holds the server's timers and the time of its alarm.
     const agenda = yield* openAgenda(tx, keys)
-    // Every call writes the header. A snapshot read suffices, because deleting a server also deletes its timers.
+    // This marks the server as ready, and records that it must check its timers.
+    const leaveToServer = () => agenda.fireAlarm()
+    // A read conflict on the header would make this conflict with the server's calls. None is needed, because deleting
+    // a server also deletes its timers.
     const headerBytes = yield* tx.get(keys.header, "snapshot")
     const isReadable = headerBytes === undefined || Result.isSuccess(Header.decode(headerBytes))
     if (!isReadable || bytes > MAX_FIRED_BYTES) {
-      agenda.fireAlarm()
+      leaveToServer()
       continue
     }
     const fired = yield* fireDueTimers({ definition, keys, name: definition.name }, tx)
     bytes += fired.bytes
     const hasMoreWork = fired.dueMillis <= tx.timeMillis
-    // The alarm has not moved if the clock was set back.
-    const lacksEntry = agenda.alarmMillis !== undefined && !tx.hasSet(alarmKey(keys.ref, agenda.alarmMillis))
-    if (hasMoreWork || lacksEntry) agenda.fireAlarm()
+    // The alarm's entry was cleared above, and is written again only if its time has changed. If the clock was set
+    // back, it may not have, and no host would find the server again.
+    const isMissingFromIndex = agenda.alarmMillis !== undefined && !tx.hasSet(alarmKey(keys.ref, agenda.alarmMillis))
+    if (hasMoreWork || isMissingFromIndex) leaveToServer()
   }
 })

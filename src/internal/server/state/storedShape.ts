@@ -1,16 +1,20 @@
 /**
- * A stored shape records how each part of a state is stored and which value it decodes to. The next write is diffed
- * against it. A stored shape is an immutable snapshot, taken by a read or a write. It differs from a `SchemaShape`,
- * which describes a schema.
+ * Remembers what the store holds of a server's state, so that the next write changes only the parts that differ,
+ * without reading anything. If a handler adds one item to a cart, the other items are not written.
  *
- * A part is stored as a term (one encoded value), as assigns (field by field) or as components (item by item).
+ * That memory is a tree of _stored shapes_, one for each part of the state. A read or a write creates it, and it never
+ * changes. The schema's `StoragePlan` chooses one of three layouts for a part:
+ *
+ * - `term`: one encoded value, such as a number
+ * - `assigns`: field by field, for a struct or a record
+ * - `components`: item by item, for a `HashMap` or an array of structs with an `id`
  *
  * 1. `value` is the decoded value of the part, and is the same object that the whole state contains. If a new state
  *    contains this same object, the part is already stored and is not written.
  * 2. `unknownData` is the JSON form of the part if it has fields that the schema does not declare. A write that
- *    replaces the part preserves those fields. An undeclared entry of assigns is left untouched in the store.
- * 3. `size` is what the part adds to the size of the state (`rowSize` and `itemSize` in `read.ts`), so a write knows the size of the new
- *    state without visiting its unchanged parts.
+ *    replaces the part preserves those fields. An undeclared field that has rows of its own is left untouched.
+ * 3. `size` is what the part adds to the size of the state (`rowSize` and `itemSize` in `read.ts`), so a write knows
+ *    the size of the new state without visiting its unchanged parts.
  */
 import * as HashMap from "effect/HashMap"
 import { CodecError, type Path } from "../../base/encoding/codecError.ts"
@@ -35,6 +39,7 @@ export interface TermShape {
   readonly kind: "term"
   readonly size: number
   readonly value: unknown
+  /** The number of rows over which the encoded value is split. */
   readonly chunkCount: number
   readonly unknownData: unknown
   /**
@@ -50,7 +55,7 @@ export interface TermKeys {
   readonly onlyChunk: Uint8Array
 }
 
-/** The stored shape of assigns. `entries` is in the store's key order. */
+/** A part that is stored field by field. `entries` is in the store's key order. */
 export interface AssignsShape {
   readonly kind: "assigns"
   readonly size: number
@@ -58,19 +63,20 @@ export interface AssignsShape {
   readonly entries: ReadonlyMap<string, StoredShape>
 }
 
+/** A part that is stored item by item. `items` has them by id. */
 export interface ComponentsShape {
   readonly kind: "components"
   readonly size: number
   readonly value: unknown
   readonly items: PersistentMap.PersistentMap<ItemShape>
-  /** For a map, an upper bound on the order keys of its entries. */
+  /** For a map, an upper bound on the order keys of its entries. A new entry gets a later one. */
   readonly lastOrderKey: string | undefined
-  /** For an array, the order keys of its items. */
+  /** For an array, the order keys of its items, so that a write can check that no two items get the same. */
   readonly usedOrderKeys: PersistentMap.PersistentMap<true> | undefined
 }
 
 export interface ItemShape {
-  /** The item's order key: a string by which the items sort. */
+  /** The item's order key: a stored string by which the items sort. Unlike an index, it survives an insertion. */
   readonly order: string
   readonly shape: StoredShape
 }
@@ -115,18 +121,18 @@ export interface MovedShape {
 /** The placeholder value of an entry that decoding omits, for example because the schema no longer declares it. */
 export const OMITTED = Symbol("omitted")
 
-/** Builds the stored shape of a parsed node, given its decoded value. */
+/** Builds the stored shape of a part after a read. `stored` is its parsed rows, and `value` what they decode to. */
 export const toStoredShape = (plan: StoragePlan, stored: StoredNode, value: unknown, path: Path): StoredShape => {
-  const target = resolvePlan(plan, value)
+  const layout = resolvePlan(plan, value)
   if (isTerm(stored)) {
-    const unknownData = retainIfUnknown(target.shape, stored.json)
+    const unknownData = retainIfUnknown(layout.shape, stored.json)
     return { kind: "term", size: stored.size, value, chunkCount: stored.chunks.length, unknownData, keys: undefined }
   }
-  if (isAssigns(stored) && target.kind === "assigns") return toAssignsShape(target, stored, value, path)
-  if (!isAssigns(stored) && target.kind === "components" && matchesItems(target, stored, value)) {
-    return toComponentsShape(target, stored, value, path)
+  if (isAssigns(stored) && layout.kind === "assigns") return toAssignsShape(layout, stored, value, path)
+  if (!isAssigns(stored) && layout.kind === "components" && matchesItems(layout, stored, value)) {
+    return toComponentsShape(layout, stored, value, path)
   }
-  return { kind: "other", size: stored.size, value, unknownData: retainIfUnknown(target.shape, toJson(stored, path)) }
+  return { kind: "other", size: stored.size, value, unknownData: retainIfUnknown(layout.shape, toJson(stored, path)) }
 }
 
 /** Returns `data` if it has fields that the schema does not declare, and otherwise `undefined`. */

@@ -1,4 +1,10 @@
-/** Assembles a tenant layer from its parts. They close with its scope, in reverse order. */
+/**
+ * Builds `Tenant.layer`. It opens the tenant's key prefix, and starts the parts that all servers, jobs and workflows of
+ * the tenant share in this process, such as the heartbeat and the delivery of replies.
+ *
+ * The order matters. The parts close in reverse order with the layer's scope, so a part must be created after those
+ * that it still uses while it closes.
+ */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -53,10 +59,11 @@ const isUnfinishedCopy = ({ begin, name }: Backend["Service"], prefix: Uint8Arra
     (driver) => Effect.sync(() => driver.close())
   ))
 
-/** A tenant that existed in an epoch of the store. */
+/** A tenant that `findTenant` has looked up without creating it. */
 export interface FoundTenant {
   readonly path: ReadonlyArray<string>
   readonly prefix: Uint8Array
+  /** The store's epoch at the lookup. It changes when the store may have lost commits, as in a restore. */
   readonly epoch: number
 }
 
@@ -86,11 +93,12 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>, foun
   yield* summarizeRepeats
   yield* startCounters({ fallbacks })
   const instance = makeInstanceId(backend)
+  // The parts run transactions before the tenant is complete. They get `keyspace`, or one of its two extensions below.
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const context = yield* Effect.context<never>()
-  const captured = captureContext(context)
-  const heartbeat = yield* closedWithScope(new ProcessHeartbeat(keyspace, instance, captured))
-  const readiness = yield* Readiness.acquire(backend, captured)
+  const backgroundContext = captureContext(context)
+  const heartbeat = yield* closedWithScope(new ProcessHeartbeat(keyspace, instance, backgroundContext))
+  const readiness = yield* Readiness.acquire(backend, backgroundContext)
   const commitMarkers = backend.commitCanBeUnknown
     ? new CommitMarkerPool(CommitMarkers.in(prefix, [instance]).prefix, heartbeat)
     : undefined
@@ -102,14 +110,18 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>, foun
     expectsRemoval: found !== undefined,
     stop: Effect.suspend(() => Scope.close(scope, Exit.void))
   })
-  const base = { ...keyspace, commitMarkers, readiness, recovery }
-  const logTrimmer = yield* closedWithScope(new LogTrimmer(base, context, yield* Scope.fork(yield* Scope.Scope)))
-  const activityRecorder = yield* closedWithScope(new ActivityRecorder(base, captured))
-  let enqueues: Effect.Effect<void> = Effect.void
-  // An enqueue that outlasts its call queues the deletion of the waiting marker, so it must end before the cleanup does.
-  yield* Effect.addFinalizer(() => awaitStoreDuringShutdown(backend, enqueues))
+  const withRecovery = { ...keyspace, commitMarkers, readiness, recovery }
+  const logTrimmer = yield* closedWithScope(
+    new LogTrimmer(withRecovery, context, yield* Scope.fork(yield* Scope.Scope))
+  )
+  const activityRecorder = yield* closedWithScope(new ActivityRecorder(withRecovery, backgroundContext))
+  let awaitEnqueues: Effect.Effect<void> = Effect.void
+  // If a call's enqueue commits after its caller has left, it asks `cleanupQueue` to delete the row which says that the
+  // caller waits. So enqueues must end before that queue closes.
+  yield* Effect.addFinalizer(() => awaitStoreDuringShutdown(backend, awaitEnqueues))
+  // The scope of the tenant's running work. `recovery` can close it early, to stop that work.
   const scope = yield* Scope.fork(yield* Scope.Scope)
-  const pendingReplies = yield* Scope.provide(PendingReplies.make(base, instance), scope)
+  const pendingReplies = yield* Scope.provide(PendingReplies.make(withRecovery, instance), scope)
   yield* recovery.addStep(Effect.sync(() => pendingReplies.resetCursor()))
   const services = Context.empty().pipe(
     Context.add(CurrentLocalHosts, new Map()),
@@ -120,22 +132,22 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>, foun
     Context.add(CurrentPendingReplies, pendingReplies)
   )
   const waitingRequests = new WaitingRequests(context, (caller) => recordOverload(tenant, null, caller))
-  const target = { ...base, services, waitingRequests, writes: { count: 0 } }
-  const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
-  enqueues = enqueueBatcher.awaitTransactions
-  const keyWatcher = yield* Scope.provide(KeyWatcher.make(target, captured), scope)
+  const withServices = { ...withRecovery, services, waitingRequests, writes: { count: 0 } }
+  const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(withServices), scope)
+  awaitEnqueues = enqueueBatcher.awaitTransactions
+  const keyWatcher = yield* Scope.provide(KeyWatcher.make(withServices, backgroundContext), scope)
   const tenant: TenantRuntime = CurrentTenant.of({
-    ...target,
+    ...withServices,
     path: [...path],
     instance,
     pendingReplies,
     enqueueBatcher,
     cleanupQueue,
     keyWatcher,
-    gate: new WorkGate(target, captured, scope),
+    gate: new WorkGate(withServices, backgroundContext, scope),
     heartbeat,
     scope,
-    context: captured,
+    context: backgroundContext,
     tasks: new KeyedTasks(scope)
   })
   yield* recovery.addStep(Effect.asVoid(tenant.gate.confirm))

@@ -1,12 +1,11 @@
 /**
- * Decides whether a periodic read of a tenant takes place when its timer fires. Such _polls_ only look for what no
- * notification has announced, and a process with thousands of idle tenants would otherwise keep the store busy with
- * them.
+ * Keeps a process with thousands of idle tenants from overloading the store with _polls_: periodic reads that look for
+ * a change whose notification may be missing. A polling loop asks its `PollGate` whenever its timer fires.
  *
  * 1. A tenant without commits since its last poll is not polled, if the backend can tell (`Backend.directoryVersion`).
  * 2. A process with many tenants polls each of them less often, so that it polls `TENANTS_PER_MINUTE` of them in a
- *    minute. No poll may therefore be the only way in which prompt work is found.
- * 3. A poll can limit that delay for a tenant that is known to have changed. An idle tenant pays nothing for it.
+ *    minute. With 500 tenants, each waits 100 minutes, so work that must start soon may never rely on a poll alone.
+ * 3. A loop can limit that wait for a tenant that is known to have changed (`maxMillis`). Idle tenants still wait.
  */
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
@@ -18,16 +17,17 @@ const TENANTS_PER_MINUTE = 5
 export const pollingTenants = memoizeAcrossCopies("pollingTenants", (_backend: Keyspace["backend"]) => ({ count: 0 }))
 
 export type PollTarget = Pick<Keyspace, "backend" | "prefix"> & {
+  /** Counts the transaction attempts of this tenant layer that have written. */
   readonly writes?: { readonly count: number } | undefined
 }
 
 export class PollGate {
   readonly #target: PollTarget
-  /** The tenant's version at `mark`. It is `undefined` before the first poll, or if the backend cannot tell. */
-  #version: bigint | number | undefined
-  #writes: number | undefined = 0
-  #epoch = 0
-  #ticks = 0
+  /** It is `undefined` before the first poll, or if the backend cannot tell. */
+  #versionAtLastPoll: bigint | number | undefined
+  #writesAtLastPoll: number | undefined = 0
+  #epochAtLastPoll = 0
+  #timerFirings = 0
 
   constructor(target: PollTarget) {
     this.#target = target
@@ -36,22 +36,23 @@ export class PollGate {
   /** Records that a poll is about to read. A commit that it then sees causes one more poll, and none is missed. */
   mark(): void {
     const { backend, prefix, writes } = this.#target
-    this.#writes = writes?.count
-    this.#version = backend.directoryVersion?.(prefix)
-    this.#epoch = backend.timeline.epoch
+    this.#writesAtLastPoll = writes?.count
+    this.#versionAtLastPoll = backend.directoryVersion?.(prefix)
+    this.#epochAtLastPoll = backend.timeline.epoch
   }
 
-  /** Whether the tenant may have had a commit since `mark`. A new epoch, as after a restore, also counts. */
+  /** Whether the tenant may have had a commit since the last poll. A restore of the store (a new epoch) also counts. */
   get hasChanged(): boolean {
     const { backend, prefix } = this.#target
-    return this.#version === undefined || this.#version !== backend.directoryVersion?.(prefix) ||
-      this.#epoch !== backend.timeline.epoch
+    return this.#versionAtLastPoll === undefined || this.#versionAtLastPoll !== backend.directoryVersion?.(prefix) ||
+      this.#epochAtLastPoll !== backend.timeline.epoch
   }
 
   /** Like `hasChanged`, but if the backend cannot tell, only the writes of this tenant layer count. */
   get hasKnownChange(): boolean {
     const { backend, prefix, writes } = this.#target
-    return this.#writes !== writes?.count || (backend.directoryVersion?.(prefix) !== undefined && this.hasChanged)
+    return this.#writesAtLastPoll !== writes?.count ||
+      (backend.directoryVersion?.(prefix) !== undefined && this.hasChanged)
   }
 
   /**
@@ -66,8 +67,8 @@ export class PollGate {
     const offset = Bytes.hash(Bytes.toLatin1(prefix)) >>> 0
     const periodMillis = Math.min(minutes * 60_000, this.hasKnownChange ? maxMillis : Infinity)
     const ticksPerPoll = Math.ceil(periodMillis / intervalMillis)
-    const isPollTick = (offset + this.#ticks) % ticksPerPoll === 0
-    this.#ticks++
+    const isPollTick = (offset + this.#timerFirings) % ticksPerPoll === 0
+    this.#timerFirings++
     return isPollTick
   }
 

@@ -2,10 +2,12 @@
  * Runs the activities of a workflow and stores each attempt's exit as a step, so that a replay gets the result without
  * repeating the side effect. `activityTx` and `activitySql` commit that step together with their own writes.
  *
- * A _run_ is one pass of a process through the workflow's function. `reportMismatch` stops it without failing the
- * execution, so that another version of the code can continue.
+ * `executeActivity` runs one attempt. Some failures are temporary, such as a full queue, and must not become its
+ * result, so the attempt waits and repeats its body. If this code cannot continue the history, `run.reportMismatch`
+ * stops the run without failing the execution, so that another version of the code can continue.
  *
- * A `Frame` says where a fiber runs: in the workflow's function if `call` is `undefined`, and otherwise in an activity.
+ * Two values of a fiber's context say where it runs. Its `Frame` has a `call` inside an activity, and none in the
+ * workflow's function. `CurrentFinalizer` is set inside a compensation or another finalizer.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -153,7 +155,7 @@ const IsTransactional = Context.Reference<boolean>("effect-dgen/workflows/IsTran
 const reliesOnKey = ({ annotations, name }: Activity.Any): boolean =>
   !Context.get(annotations, IsTransactional) && !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
 
-/** Stages the time of an activity's first attempt. Returns `false` if the history already has it. */
+/** Adds the time of an activity's first attempt to the next commit. Returns `false` if the history already has it. */
 const stageFirstAttempt = ({ history, now }: Run, name: string, isRequest: boolean): boolean => {
   const path = firstAttemptOf(name)
   if (history.get(path) !== undefined) return false
@@ -162,11 +164,14 @@ const stageFirstAttempt = ({ history, now }: Run, name: string, isRequest: boole
 }
 
 /**
- * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
- * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
- * `PermanentFailure` becomes a defect, which nothing retries. In a compensation or a finalizer, any other crash is
- * repeated too, because its recorded defect would outlast the rollback that cures it. There, no repetition and no further
- * attempt runs once the provider may have forgotten the activity's idempotency key.
+ * Runs an activity's body, and repeats it within the same attempt after a failure that should not become its result:
+ *
+ * - It is repeated after a `RetryAfter`. A `PermanentFailure` becomes a defect, which nothing retries.
+ * - It is repeated after an error that a rolling deploy causes. If the activity's schema declares that error, the
+ *   workflow receives it instead, and only its next attempt is delayed.
+ * - In a compensation or a finalizer, any other crash is repeated too, because its recorded defect would outlast the
+ *   rollback that cures it. There, no repetition and no further attempt runs once the provider may have forgotten the
+ *   activity's idempotency key.
  */
 const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   run: Run,
@@ -184,17 +189,17 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
     }
     const exit = yield* Effect.exit(run.retries.during(failing, execute))
     if (Exit.isSuccess(exit)) return exit.value
-    const request = findRetryError(exit.cause)
-    if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
-    const reason = request ?? findRolloutError(exit.cause)
+    const retryError = findRetryError(exit.cause)
+    if (retryError?._tag === "PermanentFailure") return yield* Effect.die(retryError)
+    const reason = retryError ?? findRolloutError(exit.cause)
     if (reason === undefined) {
       if (finalizer === undefined || !isCrash(activity, exit.cause)) return yield* exit
       failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, Cause.squash(exit.cause))
       const backoff = waitInActivity(run, yield* crashBackoffMillis(failing.failures))
       yield* run.finalizers.whileCrashed(finalizer, exit.cause, run.retries.during(failing, backoff))
     } else {
-      if (request === undefined) yield* countVersionWait(run, activity.name, reason)
-      if (request === undefined && Exits.hasDeclaredError(activity, exit.cause)) {
+      if (retryError === undefined) yield* countVersionWait(run, activity.name, reason)
+      if (retryError === undefined && Exits.hasDeclaredError(activity, exit.cause)) {
         run.retryTimes.set(activity.name, run.now + minimumDelayMillis(exit.cause))
         return yield* exit
       }
@@ -249,25 +254,29 @@ export const executeActivity = Effect.fnUntraced(function*(
   // A finalizer handles the errors of its activities itself, and an operator cannot retry from one of them.
   const workflow = finalizer === undefined ? annotated : withoutSuspension(annotated)
   const body = Effect.suspend(() => {
+    // The attempt gets its `own` workflow instance, whose scope holds the compensations and finalizers that it adds.
     const own = Object.assign(makeInstance(run), { interrupted, workflow })
+    // `keys` derives the idempotency keys that the attempt sends to other systems.
     const outer = Context.get(context, CurrentKeyScope)!
     const keys = new KeyScope(run, { name, number: attempt, outer })
     let hasEncodedError = false
-    const note = (cause: Cause.Cause<unknown>) => {
+    const onFailure = (cause: Cause.Cause<unknown>) => {
       hasEncodedError = Cause.hasFails(cause)
       return noteCompensations(run, own, keys)
     }
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     const encoded = executeEncoded(run, subject, activity, activity.execute as Effect.Effect<unknown, unknown>)
     let ownFinalizers: ReadonlyArray<Finalizer> = []
-    const follow = (exit: Exits.AnyExit) => {
+    // Runs before that scope closes. It tracks the finalizers, and after a failure records that compensations begin.
+    const beforeClose = (exit: Exits.AnyExit) => {
       ownFinalizers = run.finalizers.follow(own.scope, own, "compensation or finalizer", formatAttempt(name, attempt))
-      return Exit.isSuccess(exit) ? Effect.void : note(exit.cause)
+      return Exit.isSuccess(exit) ? Effect.void : onFailure(exit.cause)
     }
     const result = Effect.onExit(
-      Workflow.intoResult(Effect.onExit(encoded, follow)),
+      Workflow.intoResult(Effect.onExit(encoded, beforeClose)),
       () => run.finalizers.holdIfDead(ownFinalizers)
     )
+    // Converts the result to the value of the step. A suspension is passed on instead.
     const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
       if (result._tag === "Suspended") {
         const redacted = hasEncodedError ? redactCause(subject, activity, result) : Effect.succeed(result)
@@ -287,9 +296,10 @@ export const executeActivity = Effect.fnUntraced(function*(
     CurrentWorkClass,
     workClass
   )
-  // Only the attempts of a `compensable` request are marked first.
-  const isTimed = finalizer === undefined ? run.loop.markedFirst.has(toEventKey(path)) : reliesOnKey(activity)
-  const prepare = isTimed ? () => stageFirstAttempt(run, name, finalizer === undefined) : undefined
+  // A provider forgets idempotency keys, so a repetition is safe only for a while. The time of the first attempt is
+  // therefore stored for a finalizer's activity, and for a `compensable` request, which alone is in `markedFirst`.
+  const storesStart = finalizer === undefined ? run.loop.markedFirst.has(toEventKey(path)) : reliesOnKey(activity)
+  const prepare = storesStart ? () => stageFirstAttempt(run, name, finalizer === undefined) : undefined
   const call = run.calls.perform(frame.call, path, scheduled, prepare)
   const isInFunction = frame.call === undefined && finalizer === undefined
   const stored = isInFunction && Context.get(activity.annotations, IsTransactional)

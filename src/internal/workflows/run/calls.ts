@@ -1,23 +1,22 @@
 /**
- * Starts, cancels and records the _calls_ of a workflow's run: its activities, and operations such as a poll, which a
- * replay must not repeat either. A call's _entry_ is its stored result, and its _mark_ is its place among the events.
+ * Runs the side effects of a workflow's function and stores their results, so that a replay does not repeat them. These
+ * _calls_ are its activities, and operations such as a poll. Each runs in a fiber of its own. Its result becomes an
+ * _entry_ of the history, which for an activity is also called a _step_. The run's driver then delivers the call's end
+ * to the function as an event. A call that no fiber awaits any more, as after a timeout, is _cancelled_.
  *
- * A _run_ is one pass through the workflow's function. Its _driver_ is the loop that _delivers_ events, such as a
- * call's end or a timer, to the function one at a time. A _step_ is the entry of an activity. A call is _cancelled_
- * when no fiber awaits it any more, and `wait.generation` counts the earlier, cancelled calls of the same name.
- *
- * A transactional activity commits only with the _commit grant_, during which the run's driver delivers no other
- * event. Otherwise it could commit a debit just as its timeout fires, and the function would go on as if nothing was
- * debited.
+ * A transactional activity could commit a debit just as its timeout fires, and the function would go on as if nothing
+ * was debited. It therefore commits only with the driver's permission, the _commit grant_, during which the driver
+ * delivers no other event.
  *
  * Owner: the run. A call's fiber is interrupted when the call is cancelled or the run is dropped.
  *
- * 1. A call's entry commits with its mark, before the call is delivered. The caller reads the stored form, so a
- *    first run and a replay behave alike.
+ * 1. A call's entry commits with its mark (its place among the events), before the call is delivered. The caller reads
+ *    the stored form, so a first run and a replay behave alike.
  * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
- * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the commit grant.
- *    The driver then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
- *    An enclosing activity can cancel it at any time. The call then keeps the commit grant until its commit can no longer arrive.
+ * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the
+ *    commit grant. The driver then waits for the commit, and delivers the result next, so no event cancels a call whose
+ *    transaction has committed. An enclosing activity can cancel it at any time. The call then keeps the commit grant
+ *    until its commit can no longer arrive.
  * 4. A run has one `activityTx` at a time. Otherwise the one that has the commit grant could wait for a store key that
  *    another holds. Two calls never share a commit, because the delivery of the first could cancel the second.
  */
@@ -54,6 +53,7 @@ import type { Lease, Transactor } from "./lease.ts"
 
 /** A call that runs in a fiber of its own. */
 export interface Call {
+  /** The event loop's record of the fibers that await the call's end. */
   readonly wait: Wait
   readonly fibers: FiberStates
   readonly startedAt: number
@@ -68,7 +68,7 @@ export interface Call {
   suspended?: Workflow.Suspended
 }
 
-/** Returns the fields of a wait that say whether the function or one of its calls waits. */
+/** Says who waits: the function, whose events a replay must deliver in the same order, or the activity `caller`. */
 export const placeOf = (caller: Call | undefined) => ({ isOrdered: caller === undefined, within: caller?.wait.key })
 
 /** The part of a run that its calls use. */
@@ -122,6 +122,7 @@ export class Calls {
   ): Effect.Effect<unknown> {
     const { history, loop } = this.#run
     return Effect.withFiber(({ context }) => {
+      // `generation` counts the earlier, cancelled calls of the same name (2).
       const hasResult = (wait: Wait) => wait.generation === 0 && history.get(path) !== undefined
       const start = (wait: Wait) => {
         if (!hasResult(wait)) return this.#fork(caller, wait, path, context, body)
@@ -134,7 +135,7 @@ export class Calls {
     })
   }
 
-  /** Runs an idempotent transaction as part of the run's next commit. Only its mark is recorded. */
+  /** Adds an idempotent `body`, of about `bytes` in size, to the run's next commit. Only its mark is recorded. */
   stage(caller: Call | undefined, path: Path, bytes: number, body: (tx: Attempt) => Effect.Effect<void>) {
     const { history, loop } = this.#run
     return this.#wait(path, {
@@ -147,8 +148,9 @@ export class Calls {
   }
 
   /**
-   * Commits the value that `produce` returns together with its writes, unless the step exists. Returns the step. A
-   * `transactor` commits in the application's SQL transaction instead, and must itself check that the step is new.
+   * Runs a transactional activity: commits the value that `produce` returns together with its writes, unless the step
+   * exists. Returns the step. `activitySql` passes a `transactor`, which commits in the application's SQL transaction
+   * instead, and must itself check that the step is new.
    */
   transact<E>(
     call: Call,
@@ -161,7 +163,7 @@ export class Calls {
     const key = history.keyOf(path)
     const startedAt = run.now
     // The call's mark commits here only if this step is the result of the call itself.
-    const isOwn = call.wait.key === toEventKey(path)
+    const endsCall = call.wait.key === toEventKey(path)
     const granted = Latch.makeUnsafe(false)
     const ended = Latch.makeUnsafe(false)
     let commitGrant: { readonly path: Path; readonly mark: Mark } | undefined
@@ -192,7 +194,7 @@ export class Calls {
           }),
         write: (tx, existing) => {
           const at = tx.timeMillis
-          if (isOwn) writeEntry(tx, history.keyOf(commitGrant!.path), { at, value: [commitGrant!.mark] })
+          if (endsCall) writeEntry(tx, history.keyOf(commitGrant!.path), { at, value: [commitGrant!.mark] })
           if (existing) return Effect.succeed(existing)
           const counted = this.#countStep(tx, run.lease)
           return Effect.as(counted, writeEntry(tx, key, { at, startedAt, isTransaction: true, value }))
@@ -201,7 +203,7 @@ export class Calls {
     ).pipe(
       Effect.map((entry) => {
         history.remember(path, entry)
-        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, commitGrant!.mark)
+        if (endsCall) loop.record([{ wait: call.wait, at: entry.at }], run.now, commitGrant!.mark)
         return entry
       }),
       // `lease.fence` changes the job's row, so that a commit that is still under way fails. A `transactor` has its own

@@ -1,9 +1,10 @@
 /**
- * Starts a workflow execution _eagerly_: its function begins at once in the starting process, without waiting in the
- * job queue or reading a history. If that process runs the workflow, and its worker has unused concurrency, no backlog
- * and no shared limit, the starting transaction also leases the execution's job (`jobs/worker/eagerStart.ts`).
+ * Starts a workflow execution _eagerly_: its function begins at once in the starting process. An ordinary start adds a
+ * job, which a worker must claim in a second transaction before it reads the history. An eager start saves both,
+ * because the starting transaction also leases the job (`jobs/worker/eagerStart.ts`). That requires this process to run
+ * the workflow, with unused concurrency, no backlog and no shared limit.
  *
- * Owner: the worker owns its `EagerStarter`. An `EagerRun` lives as long as its job value and its caller.
+ * Owner: the worker owns its `EagerStarter`. An `EagerRun` lives as long as its `Job` object or its caller.
  *
  * 1. The history of an eager run is just its payload. Only an execution with neither a state row nor a job starts eagerly.
  * 2. `EagerRun.ended` always opens after a commit, whatever becomes of the run. A caller that gets no status reads the store.
@@ -44,8 +45,10 @@ const SHORT_RUN_MILLIS = 1_000
 export interface EagerRun {
   /** The store's epoch at the start. It changes when the store may have lost commits, as in a restore. */
   readonly epoch: number
+  /** The rows of the job and the state, as the start has written them, so that the run need not read them. */
   readonly rows: LeasedRows
   readonly payload: Entry
+  /** Opens when the first run is over, so that the caller can look at `finished`. */
   readonly ended: Latch.Latch
   /** The value of the job's lease key, if it is known and the execution had no parent. */
   lease?: Uint8Array | undefined
@@ -68,7 +71,7 @@ export class EagerStarter {
   /**
    * Number of consecutive starts whose reads found nothing. After enough, a start assumes that and saves a round trip.
    */
-  #hitStreak = 0
+  #emptyReadStreak = 0
 
   constructor(model: JobTypeModel) {
     this.#model = model
@@ -91,15 +94,17 @@ export class EagerStarter {
     const jobScope = { ...Executions.jobScopeOf(tx, address), model: this.#model }
     const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
     const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
-    const neighbours = () => neighbourKeys(tx, address, payload)
-    if (this.#hitStreak >= MIN_HIT_STREAK) {
-      // The commit checks the assumptions before it takes its lock, which brings the neighbours' pages into memory.
-      const absent = needsWarmUp(tx) ? [...keys, ...neighbours()] : keys
+    // PostgreSQL writes under a lock for the whole tenant. Reading keys next to the new rows first brings their pages
+    // into its memory, so that it does not wait for the disk under that lock.
+    const warmUpKeys = () => neighbourKeys(tx, address, payload)
+    if (this.#emptyReadStreak >= MIN_HIT_STREAK) {
+      // The keys are assumed to be absent. The commit checks that before it takes the lock, which also warms them up.
+      const absent = needsWarmUp(tx) ? [...keys, ...warmUpKeys()] : keys
       absent.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
     }
-    const [jobRow, stateRow, settings] = yield* withWarmUp(tx, allReads(keys.map((key) => tx.get(key))), neighbours)
+    const [jobRow, stateRow, settings] = yield* withWarmUp(tx, allReads(keys.map((key) => tx.get(key))), warmUpKeys)
     const exists = jobRow !== undefined || stateRow !== undefined
-    this.#hitStreak = exists || settings !== undefined ? 0 : this.#hitStreak + 1
+    this.#emptyReadStreak = exists || settings !== undefined ? 0 : this.#emptyReadStreak + 1
     if (exists) return undefined
     const ended = Latch.makeUnsafe(false)
     const row = Executions.newJobRow(tx, trace, queueing)
@@ -109,9 +114,11 @@ export class EagerStarter {
     const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
     const state = yield* Executions.create(tx, address, entry, trace, queueing)
     const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }
+    // The job is already leased, so no other process needs to hear of it at once.
     allowLateNotification(tx)
     const run: EagerRun = { epoch: tx.epoch, rows, payload: entry, ended }
     this.#runs.set(job, run)
+    // `owner` is set if a parent workflow starts the execution. `predictEnd` assumes that there is none (3).
     if (payload.owner === undefined) {
       tx.onCommit.push(() => {
         run.lease = leaseRecords(tx).committedValue(jobScope.keys, ownLease(job.id))

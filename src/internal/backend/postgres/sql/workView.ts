@@ -3,13 +3,20 @@
  * _source_ of work, such as a job type or the timers of a definition, so one query covers them all. Its cost depends on the
  * number of sources, and not on the number of servers or jobs.
  *
- * In each source, `t` is the tenant and `n` the job type or the definition. `s` is the quoted schema name.
+ * Each source is a `SELECT` over the store's binary keys. `names(space)` gives it a row for each tenant `t` and each
+ * name `n` in one part of the tenant's keys. `children` lists the keys under a prefix, and `once(x)` computes `x` once
+ * per row, as the column `v`. The view's text is part of the stored format, so its short aliases must stay.
  */
 import { Code } from "../../../base/encoding/tuple/element.ts"
 import { bytesSql, ZERO } from "./decodeFunctions.ts"
 import { countsByState, IS_WORKFLOW, isTenantPaused, isTypePaused, nextStart, workflowName } from "./jobViewParts.ts"
 import { hasPendingCommits } from "./readFunctions.ts"
 import { key, makeBuilders, toNumber } from "./viewBuilders.ts"
+
+/** The letters with which the keys of job types, of server definitions and of their events begin. */
+const JOB_TYPES = "j"
+const DEFINITIONS = "d"
+const EVENTS = "e"
 
 /** The SQL expressions of a source's columns, and the tables from which they select. */
 interface Source {
@@ -22,16 +29,19 @@ interface Source {
   readonly from: string
 }
 
-/** An "outcome" is the end of a job that has not reached all jobs which depend on it. */
-const jobs = (s: string): Source => {
-  const { exists, names, once } = makeBuilders(s)
+/**
+ * `c` counts a type's jobs by state, `j` has the time of its next start, and `p.v` says whether it is paused. A row
+ * under "outcome" is the end of a job that has not reached all jobs which depend on it.
+ */
+const jobs = (schema: string): Source => {
+  const { exists, names, once } = makeBuilders(schema)
   return {
     kind: `CASE WHEN ${IS_WORKFLOW} THEN 'workflow' ELSE 'job' END`,
-    name: `CASE WHEN ${IS_WORKFLOW} THEN ${workflowName(s)} ELSE n.name END`,
+    name: `CASE WHEN ${IS_WORKFLOW} THEN ${workflowName(schema)} ELSE n.name END`,
     dueAt: "CASE WHEN NOT p.v THEN j.due_at END",
     isDue: `${exists(key("n.prefix", "outcome"))} OR NOT p.v AND (j.due_at <= now() OR j.has_more)`,
     running: "c.running",
-    from: `${names("j")}, ${countsByState(s)} c, ${nextStart(s)} j, ${once(isTypePaused(s))} p`
+    from: `${names(JOB_TYPES)}, ${countsByState(schema)} c, ${nextStart(schema)} j, ${once(isTypePaused(schema))} p`
   }
 }
 
@@ -50,9 +60,11 @@ const WINDOW_SHARE = 0.75
 /**
  * After a resume or a reset, a schedule has no next occurrence, and is due until a process has computed one. A requested run
  * does not count while its type is paused, because with `overlap: "skip"` it can wait for a job throughout the pause.
+ *
+ * `c` is a schedule's row, `f` has its decoded fields, and `d.v` is its due time.
  */
-const schedules = (s: string): Source => {
-  const { children, fields, isTrue, names, once, time } = makeBuilders(s)
+const schedules = (schema: string): Source => {
+  const { children, fields, isTrue, names, once, time } = makeBuilders(schema)
   const field = (name: keyof typeof SCHEDULE) => `f.numbers[${SCHEDULE[name]}]`
   const next = `COALESCE(${field("next")}, ${field("heartbeat")})`
   // The limits keep the arithmetic on a damaged row from failing.
@@ -64,41 +76,49 @@ const schedules = (s: string): Source => {
     kind: "'schedule'",
     detail: "c.name",
     dueAt: "d.v",
-    isDue: `d.v <= now() OR ${hasRequest} AND NOT ${isTypePaused(s)}`,
-    from: `${names("j")}, ${children(key("n.prefix", "cron"))} c, ${fields("c.value", SCHEDULE.window)} f, ${
+    isDue: `d.v <= now() OR ${hasRequest} AND NOT ${isTypePaused(schema)}`,
+    from: `${names(JOB_TYPES)}, ${children(key("n.prefix", "cron"))} c, ${fields("c.value", SCHEDULE.window)} f, ${
       once(dueAt)
     } d`
   }
 }
 
-/** An entry of the index "alarm" is `[shard a, due time e, tuid]`, so only the first of each shard is read. */
-const timers = (s: string): Source => {
-  const { children, names, once, time } = makeBuilders(s)
-  const firstOfShard = toNumber(`(${s}.decode_element(a.key, length(a.prefix))).element`)
+/**
+ * The index "alarm" lists hosted servers by the time of their next timer, as `[shard, due time, tuid]`. So only the
+ * first entry `a` of each shard is read, and `d.v` is the earliest of them.
+ */
+const timers = (schema: string): Source => {
+  const { children, names, once, time } = makeBuilders(schema)
+  const firstOfShard = toNumber(`(${schema}.decode_element(a.key, length(a.prefix))).element`)
   const first = `(SELECT min(${firstOfShard}) FROM ${children(key("n.prefix", "alarm"))} a)`
-  return { kind: "'timers'", dueAt: "d.v", isDue: "d.v <= now()", from: `${names("d")}, ${once(time(first))} d` }
+  return {
+    kind: "'timers'",
+    dueAt: "d.v",
+    isDue: "d.v <= now()",
+    from: `${names(DEFINITIONS)}, ${once(time(first))} d`
+  }
 }
 
 /** The index "ready" lists the hosted servers that have a queued message or a lock. */
-const messages = (s: string): Source => {
-  const { exists, names } = makeBuilders(s)
-  return { kind: "'messages'", isDue: exists(key("n.prefix", "ready")), from: names("d") }
+const messages = (schema: string): Source => {
+  const { exists, names } = makeBuilders(schema)
+  return { kind: "'messages'", isDue: exists(key("n.prefix", "ready")), from: names(DEFINITIONS) }
 }
 
 /** A secondary index `c` has work during its backfill, and while servers are marked to be indexed. */
-const indexes = (s: string): Source => {
-  const { children, exists, names } = makeBuilders(s)
+const indexes = (schema: string): Source => {
+  const { children, exists, names } = makeBuilders(schema)
   return {
     kind: "'index'",
     detail: "c.name",
     isDue: ["backfill", "mark"].map((table) => exists(key("c.prefix", "pending", table))).join(" OR "),
-    from: `${names("d")}, ${children(key("n.prefix", "index"))} c`
+    from: `${names(DEFINITIONS)}, ${children(key("n.prefix", "index"))} c`
   }
 }
 
 /** A projection `c` has work if the index "order" has an event after its position, or if a deletion waits for it. */
-const projections = (s: string): Source => {
-  const { children, exists, fieldOfMap, names } = makeBuilders(s)
+const projections = (schema: string): Source => {
+  const { children, exists, fieldOfMap, names } = makeBuilders(schema)
   const order = key("n.prefix", "order")
   const after = `(${order} || ${bytesSql([Code.versionstamp])} || (${
     fieldOfMap("c.value", "position")
@@ -108,7 +128,7 @@ const projections = (s: string): Source => {
     kind: "'projection'",
     detail: "c.name",
     isDue: `${exists(order, after)} OR ${exists(deletions)}`,
-    from: `${names("e")}, ${children(key("n.prefix", "projection", "row"))} c`
+    from: `${names(EVENTS)}, ${children(key("n.prefix", "projection", "row"))} c`
   }
 }
 
@@ -116,18 +136,18 @@ const projections = (s: string): Source => {
  * A `transactWith` above `READ COMMITTED` leaves its writes in `pending_commits`, where the other sources do not see them
  * until a process uses the tenant.
  */
-const commits = (s: string): Source => ({
+const commits = (schema: string): Source => ({
   kind: "'commits'",
   name: "NULL::text",
-  isDue: hasPendingCommits(s, "t.directory"),
-  from: makeBuilders(s).tenants
+  isDue: hasPendingCommits(schema, "t.directory"),
+  from: makeBuilders(schema).tenants
 })
 
-export const workQuery = (s: string): string =>
+export const workQuery = (schema: string): string =>
   [jobs, schedules, timers, messages, indexes, projections, commits].map((source) => {
-    const { detail = "NULL", dueAt = "NULL", from, isDue, kind, name = "n.name", running = "0" } = source(s)
+    const { detail = "NULL", dueAt = "NULL", from, isDue, kind, name = "n.name", running = "0" } = source(schema)
     return `SELECT t.tenant, (${kind})::text AS kind, ${name} AS name, ${detail}::text AS detail,
         CASE WHEN NOT paused.v THEN (${dueAt})::timestamptz END AS due_at,
         NOT paused.v AND (${isDue}) IS TRUE AS is_due, ${running}::bigint AS running
-      FROM ${from}, ${makeBuilders(s).once(isTenantPaused(s))} paused`
+      FROM ${from}, ${makeBuilders(schema).once(isTenantPaused(schema))} paused`
   }).join("\n      UNION ALL ")

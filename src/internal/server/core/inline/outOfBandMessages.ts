@@ -1,6 +1,10 @@
 /**
- * The policy for priority and info messages, which run ahead of the queue, and also while the server is locked.
- * `DirectBatcher`, the batcher, collects their senders and runs the transactions.
+ * Runs `priorityCall`, `priorityCast` and `info`. These _out-of-band_ messages must reach a server that has a backlog
+ * or is locked, so they run in their sender's process and overtake the queue.
+ *
+ * The base class, the _batcher_, collects the waiting messages (each a `Sender`) and handles them in one transaction.
+ * This subclass decides what happens to a message that cannot run yet. An inline call would be enqueued, but these
+ * messages wait and are submitted again.
  *
  * 1. The messages are retried until they commit or the retry loop gives up.
  * 2. A message whose locked handler or actions would exceed its host's `maxLocked` or `maxActions` writes nothing. It
@@ -29,10 +33,12 @@ import type { DirectFailure, MessageProgress, Sender } from "./directResult.ts"
 class OutOfBandMessages extends DirectBatcher {
   readonly keepsQueueOrder = false
 
+  /** No message goes to the queue without an attempt to run it here. */
   skipsAttempt(): boolean {
     return false
   }
 
+  /** Waits for a reply that comes after the commit, unless the server's handle stops first. */
   awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
     return cancelOnEnd(this.server, reply)
   }
@@ -51,13 +57,15 @@ class OutOfBandMessages extends DirectBatcher {
     return likelyStateReads(this.server, tx)
   }
 
+  /** Neither queued messages nor a lock are an obstacle. */
   protected findObstacle(): Effect.Effect<undefined> {
     return Effect.undefined
   }
 
+  /** `Blocked` means that the transaction has found the gate closed, and has handled no message (3). */
   protected onCommitted(result: FinishedBatch | Blocked): void {
     if (!(result instanceof Blocked)) return
-    const opened = cancelOnEnd(this.server, this.server.tenant.gate.whenOpen(Effect.void))
+    const gateOpened = cancelOnEnd(this.server, this.server.tenant.gate.whenOpen(Effect.void))
     const senders = [...this.senders]
     this.senders.clear()
     for (const sender of senders) {
@@ -65,10 +73,11 @@ class OutOfBandMessages extends DirectBatcher {
         sender.result = Deferred.makeUnsafe()
         return this.submit(sender)
       }
-      Deferred.doneUnsafe(sender.result, Effect.flatMap(opened, submitAgain))
+      Deferred.doneUnsafe(sender.result, Effect.flatMap(gateOpened, submitAgain))
     }
   }
 
+  /** `AtLimit` means that the batch's first message needs a permit (2). */
   protected onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void {
     if (diagnosis._tag !== "AtLimit") return this.reportDiagnosis(batch, diagnosis)
     const sender = batch[0]!
@@ -83,6 +92,8 @@ class OutOfBandMessages extends DirectBatcher {
       const permit = limit.makePermit()
       sender.permit = permit
       sender.result = Deferred.makeUnsafe()
+      // If the sender is itself an action, it does not count towards `maxActions` while it waits. It could otherwise
+      // hold the very permit that it waits for.
       const includeInLimit = Context.get(sender.context, CurrentExecution)?.excludeFromLimit?.()
       setFinalizer(() => {
         limit.waiters.delete(permit)

@@ -1,7 +1,10 @@
 /**
- * The delivery of one batch to the handler of `layerProjectionSql`. The cursor is advanced in the handler's SQL
- * transaction, and its COMMIT checks the cursor's row. After any failure, including a COMMIT with an unknown result, the
- * stored cursor therefore says whether the batch has committed.
+ * Delivers events exactly once to the handler of `layerProjectionSql`, which writes them to the application's SQL
+ * tables. Such a _projection_ receives the events of a definition's servers in batches, and a stored _cursor_ says how
+ * far it has come. If the handler and the cursor committed separately, a crash between them would repeat a batch.
+ *
+ * The cursor is therefore advanced in the handler's SQL transaction, whose COMMIT checks the cursor's row. After any
+ * failure, including a COMMIT with an unknown result, the stored cursor says whether the batch has committed.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -21,7 +24,10 @@ import { hasKilledServer } from "./log.ts"
 /** Number of consecutive conflicts that are retried at once. Further ones are reported and delayed. */
 const MAX_IMMEDIATE_RETRIES = 5
 
-/** The error that rolls back a batch whose cursor cannot be advanced, or that has events of a killed server. */
+/**
+ * Rolls back a batch that is out of date: its cursor cannot be advanced, or one of its servers was killed since it was
+ * read. A kill erases the server's events, so nothing that is derived from them may commit afterwards.
+ */
 const STALE = conflictError()
 
 export const makeSqlDelivery = (
@@ -32,27 +38,29 @@ export const makeSqlDelivery = (
   timeoutMillis: number
 ): Effect.Effect<Delivery, BackendError> => {
   const tooSlow = `the SQL transaction exceeded the option "timeout" of ${timeoutMillis} ms`
-  const advance = Effect.fnUntraced(function*(cursor: ProjectionCursor, batch: Batch) {
+  const tryAdvanceCursor = Effect.fnUntraced(function*(cursor: ProjectionCursor, batch: Batch) {
     const tx = yield* CurrentAttempt
     return !(yield* hasKilledServer(tx, cursor.keys.events, batch)) && (yield* cursor.advance(tx, batch))
   })
-  let conflicts = 0
+  let consecutiveConflicts = 0
+  // The callback returns whether the batch has committed. After `false`, the batch is read and delivered again.
   const delivery = deliverAfterRead((cursor, batch) =>
     runSqlTransaction(
       { tenant, sql, key: cursor.keys.row },
       callHandler(handler, batch),
-      () => Effect.filterOrFail(runInUserTransaction(tenant, sql, advance(cursor, batch)), Boolean, () => STALE)
+      () =>
+        Effect.filterOrFail(runInUserTransaction(tenant, sql, tryAdvanceCursor(cursor, batch)), Boolean, () => STALE)
     ).pipe(
       Effect.matchEffect({
         onSuccess: (exit) => {
-          conflicts = 0
+          consecutiveConflicts = 0
           return exit
         },
         onFailure: (error) => {
           if (error === STALE) return Effect.succeed(false)
           if (!isConflict(error)) return Effect.fail(error)
-          conflicts++
-          return conflicts <= MAX_IMMEDIATE_RETRIES ? Effect.succeed(false) : Effect.fail(error)
+          consecutiveConflicts++
+          return consecutiveConflicts <= MAX_IMMEDIATE_RETRIES ? Effect.succeed(false) : Effect.fail(error)
         }
       }),
       Effect.timeoutOrElse({ duration: timeoutMillis, orElse: () => Effect.fail(new Cause.TimeoutError(tooSlow)) })

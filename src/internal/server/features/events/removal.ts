@@ -1,7 +1,13 @@
 /**
- * Deletes events, in bounded transactions: those of killed servers, and those that are older than the retention. The
- * *cleaner* deletes the former, and retention *trims* the latter. Each server has a log, whose head is a key that
- * changes with every append and exists as long as the log does. A projection is a consumer of all logs of a definition.
+ * Deletes events from the servers' event logs, which would otherwise grow forever. It works in bounded transactions,
+ * and there are two reasons to delete:
+ *
+ * - `kill` erases a server together with its events. A background loop, the _cleaner_, deletes them. A server that
+ *   only terminates keeps its events.
+ * - Events are older than the retention, and every projection (a reader of all logs of a definition) has consumed them.
+ *   They are then _trimmed_.
+ *
+ * The key `log.head` changes with every append, and exists as long as the log has any row.
  *
  * 1. A log can be too long to delete in one transaction. A kill therefore writes a floor, a position up to which
  *    readers ignore the log's events. The cleaner deletes them, and then the floor.
@@ -63,27 +69,27 @@ const MAX_KILLED_LOGS = 16
 /** The highest position within the committing transaction, so that a kill also hides that transaction's events. */
 const FLOOR = packStampedTuple([Tuple.Versionstamp.incomplete(0xffff)])
 
-const clearLog = (tx: Attempt, log: EventLogKeys): void => {
+const deleteWholeLog = (tx: Attempt, log: EventLogKeys): void => {
   tx.clearRange(log.prefix, Ranges.endOf(log.prefix))
   notifySubscribers(tx, log.head)
 }
 
 /** Deletes the event rows and bodies of a log up to and including `last`, and from `first` if that is given. */
-const clearThrough = (tx: Attempt, log: EventLogKeys, last: Position, first?: Position): void => {
+const deleteEventsThrough = (tx: Attempt, log: EventLogKeys, last: Position, first?: Position): void => {
   for (const prefix of [log.events, EventBodies.prefixOf(log)]) {
     tx.clearRange(first ? positionKey(prefix, first) : prefix, Ranges.endOf(positionKey(prefix, last)))
   }
 }
 
 /** Returns whether a log has any row. The transaction conflicts with an append only if it has none. */
-const exists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+const logExists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
   Effect.mapEager(tx.get(log.head, "snapshot"), (head) => {
     if (head === undefined) tx.addReadConflict(Bytes.singleKeyRange(log.head))
     return head !== undefined
   })
 
 /** Returns whether the log of a terminated server must remain: it has events, or a projection has `onDelete` (3). */
-const isNeeded = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+const mustOutliveServer = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
   Effect.mapEager(
     allReads([Events.of(log).has(tx, []), DeletionReceivers.of(log.shared).has(tx, [])]),
     (reasons) => reasons.includes(true)
@@ -102,11 +108,11 @@ export const readLastPosition = (tx: Attempt, log: EventLogKeys): Effect.Effect<
   )
 
 /**
- * Hides all events of a log. It writes nothing if the server has no log, or if an earlier kill has hidden
- * all of it. The transaction then conflicts with an append.
+ * Hides all events of a killed server's log behind a floor (1). It writes nothing if the server has no log, or if an
+ * earlier kill has hidden all of it. The transaction then conflicts with an append.
  */
 export const killLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
-  const [hasRows, floor] = yield* allReads([exists(tx, log), tx.get(log.floor, "snapshot")])
+  const [hasRows, floor] = yield* allReads([logExists(tx, log), tx.get(log.floor, "snapshot")])
   if (!hasRows) return "none"
   if (floor !== undefined && isBelowFloor((yield* readLastPosition(tx, log)) ?? NO_POSITION, floor)) {
     tx.addReadConflict(Bytes.singleKeyRange(log.head))
@@ -123,8 +129,8 @@ export const killLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
 /** Records that a server has terminated, or deletes its log if that has no events. */
 export const terminateLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
   const hasEmitted = tx.hasSet(log.head)
-  if (!(yield* exists(tx, log))) return
-  if (!hasEmitted && !(yield* isNeeded(tx, log))) return clearLog(tx, log)
+  if (!(yield* logExists(tx, log))) return
+  if (!hasEmitted && !(yield* mustOutliveServer(tx, log))) return deleteWholeLog(tx, log)
   Terminated.of(log).set(tx, [], tx.attemptId)
   changeWatchKey(tx, log.head)
 })
@@ -153,14 +159,15 @@ export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log:
     .map(({ key }) => positionOf(key))
   for (const position of positions) tx.clear(positionKey(log.shared.order, position))
   const isDone = rows.length < limit && positions.length === rows.length
-  clearThrough(tx, log, isDone ? positionOf(floor) : positions.at(-1)!)
+  deleteEventsThrough(tx, log, isDone ? positionOf(floor) : positions.at(-1)!)
   if (isDone) {
-    // Retention can have trimmed events on either side of the floor in the meantime.
+    // The server may have been created again, so events can follow the floor, and retention may have trimmed some on
+    // either side. `LastTrimmed` stays only if it names a new event. Without any new event, nothing of the log stays.
     const [trimmed, hasNewEvents] = yield* allReads([LastTrimmed.of(log).get(tx, []), Events.of(log).has(tx, [])])
     tx.clear(log.floor)
     if (trimmed === undefined || isBelowFloor(positionOfId(trimmed), floor)) {
       if (hasNewEvents) LastTrimmed.of(log).clear(tx, [])
-      else clearLog(tx, log)
+      else deleteWholeLog(tx, log)
     }
   }
   return { removed: positions.length, isDone } satisfies CleanResult
@@ -172,6 +179,7 @@ export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, key
   let removed = 0
   for (const { key, rawKey } of rows) {
     const log = key && new EventLogKeys(keys, key[0])
+    // A floor whose key is damaged belongs to no log.
     if (log === undefined || !Tuple.equalsBytes(log.floor, rawKey)) tx.clear(rawKey)
     else {
       const result: CleanResult = yield* cleanKilledLog(tx, log, limit - removed)
@@ -188,12 +196,12 @@ export interface TrimResult {
   readonly removed: number
   /**
    * What the next trim waits for: an append to the empty logs, the progress of a projection, or the time at which the
-   * oldest event expires.
+   * oldest event expires. `-Infinity` means that it should run at once.
    */
   readonly next: "append" | "projection" | number
 }
 
-/** Returns the oldest order rows whose events have expired and were consumed by every projection. */
+/** Returns the oldest rows of the order index (2) whose events have expired and were consumed by every projection. */
 export const findTrimmable = Effect.fnUntracedEager(function*(
   tx: Attempt,
   keys: DefinitionEventKeys,
@@ -254,10 +262,11 @@ const trimLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys,
   ])
   const first = previous && positionOfId(previous)
   const end = positionOfId(last)
-  clearThrough(tx, log, end, first && Tuple.compareBytes(first, end) < 0 ? first : undefined)
+  deleteEventsThrough(tx, log, end, first && Tuple.compareBytes(first, end) < 0 ? first : undefined)
   LastTrimmed.of(log).set(tx, [], last)
   if (!hasTerminated) return
+  // A terminated server that has a header was created again. Otherwise its log may now be deleted (3).
   const { header } = new ServerKeys(tx.prefix, log.tuid, { name: log.shared.name, hosted: false })
   if ((yield* tx.get(header)) !== undefined) Terminated.of(log).clear(tx, [])
-  else if (!(yield* isNeeded(tx, log))) clearLog(tx, log)
+  else if (!(yield* mustOutliveServer(tx, log))) deleteWholeLog(tx, log)
 })

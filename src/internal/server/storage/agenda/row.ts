@@ -1,7 +1,10 @@
 /**
- * The encoding of a server's agenda (`agenda.ts`): the row with its alarms (the times at which it next needs attention)
- * and its first few timers. They share a row because the cost of a call grows with the
- * number of its keys. If the timers do not fit, the agenda is split, and they get rows of their own.
+ * Encodes the row of a server's _agenda_ (`agenda.ts`), which says when the server needs attention although no message
+ * arrives. The cost of a call grows with the number of its keys, so three things share this one row:
+ *
+ * - the _alarm_: the time at which a host must check the server's timers
+ * - the _expiry alarm_: the time at which the stored record of a waiting caller can have expired
+ * - the timers, if they are few and small. Otherwise the agenda is _split_, and they get rows of their own
  *
  * The row is a head of fixed length, followed by the timers as MessagePack.
  */
@@ -24,11 +27,11 @@ export interface AgendaRow {
   readonly isSplit: boolean
   /** Whether the alarm has fired, and the server has yet to check its timers and set the alarm again. */
   readonly hasAlarmFired: boolean
-  /** The time of the server's entry in the alarm index, which lists a definition's servers by due time. */
+  /** The alarm, until it fires. Hosts find it in an index that lists a definition's servers by this time. */
   readonly indexedMillis: number | undefined
-  /** The time of the server's entry in the expiry index, at which a waiting marker can have expired. */
+  /** The expiry alarm. It also has an entry in an index. */
   readonly expiryMillis: number | undefined
-  /** The time until which a split agenda that is in use stays split, or 0. */
+  /** The time until which a split agenda that is in use stays split, or 0. It keeps the form from changing often. */
   readonly splitUntilMillis: number
   /** In the order in which they fire. */
   readonly timers: ReadonlyArray<StoredTimer>
@@ -62,7 +65,7 @@ const OFFSET = {
 /** Maximum size of the row without its key. */
 export const MAX_VALUE_BYTES = 1_200
 
-/** Maximum number of packed timers, including the fired ones. Every change of the row writes them all. */
+/** Maximum number of timers in the row, including the fired ones. Every change of the row writes them all. */
 export const MAX_PACKED_TIMERS = 4
 
 /** Above about this size, with its key, PostgreSQL compresses a row or stores it out of line. */
@@ -197,7 +200,7 @@ export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
 
 /**
  * Adding these zeros atomically to the row deletes everything after its alarms, because an atomic addition cuts or pads
- * a value to the length of its operand. A kill thus drops the timers without reading the row. The fields
- * that were cut off decode as zeros.
+ * a value to the length of its operand. `kill`, which deletes a server, thus drops the timers without reading the row.
+ * The fields that were cut off decode as zeros.
  */
 export const KEEP_ONLY_ALARM = new Uint8Array(OFFSET.splitUntilMillis)

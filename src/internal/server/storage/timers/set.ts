@@ -1,7 +1,8 @@
 /**
- * Sets and cancels timers inside a transaction, so that a timer commits with the change that needs it. A server's
- * timers are in its agenda, which is either packed into one row, or split into rows for each timer
- * (`storage/agenda/agenda.ts`).
+ * Sets and cancels a server's timers inside a transaction, so that a crash cannot keep a change and lose its timer.
+ *
+ * The timers are in the server's _agenda_ (`storage/agenda/agenda.ts`). A few small timers are _packed_ into one row,
+ * which is cheap to read. Otherwise the agenda is _split_, and each timer has rows of its own.
  *
  * 1. There is at most one timer per id. Setting an id again deletes the earlier timer and invalidates any of its
  *    messages that are still in the queue. With `ifExists: "ignore"`, both are kept instead.
@@ -50,14 +51,15 @@ export const setTimer = Effect.fnUntracedEager(function*(
   if (recurrence !== undefined) {
     yield* Effect.fromResult(checkPayloadSize({ definition, keys }, tag, message, MAX_REPEATING_MESSAGE_BYTES))
   }
-  // The generation is unique to this setting of the timer, and a message with another generation is invalid (1). Its
-  // counter is the user version, which keeps counting across all `transactWith` calls of a caller-managed transaction:
-  // one that the application commits itself.
+  // The timer's messages carry its generation, so those of a replaced timer can be recognized and dropped (1). The
+  // attempt's id and a counter make it unique. That counter keeps counting across all `transactWith` calls of a
+  // caller-managed transaction: one that the application commits itself.
   const index = tx.nextUserVersion()
   const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = spec.id ?? identity
-  const isOwn = areCurrentKeys(tx, keys)
-  if (!isOwn || keys.wasSplit) {
+  const isOwnHandler = areCurrentKeys(tx, keys)
+  // Only the server's own handler knows whether the agenda is likely to be split, and can otherwise skip these rows.
+  if (!isOwnHandler || keys.wasSplit) {
     const idKeys = spec.id === undefined ? [] : [TimerIds.of(keys).pack([id])]
     yield* tx.prefetch(() => [keys.agenda, keys.backoff, TimerCount.prefixOf(keys), ...idKeys])
   }
@@ -72,11 +74,12 @@ export const setTimer = Effect.fnUntracedEager(function*(
   if (count >= definition.maxTimers && !isReplacement) {
     return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
   }
+  // `due`, `version` and `index` are the timer's position in the firing order.
   const timer = { due, version, index, id, generation, recurrence, message }
   const otherCount = isReplacement ? count - 1 : count
-  // A server's own handler (`isOwn`) that sets its only timer tries to return to the packed form. If that fails,
-  // `staySplit` postpones the next try.
-  if (isOwn && otherCount === 0 && shouldPackFor(agenda, timer)) {
+  // The packed form is cheaper, so a handler that sets its server's only timer tries to return to it. If the agenda is
+  // still split afterwards, `staySplit` postpones the next try.
+  if (isOwnHandler && otherCount === 0 && shouldPackFor(agenda, timer)) {
     if (previous !== undefined) agenda.removeTimer(id, previous)
     yield* agenda.tryPack()
     agenda.staySplit()
@@ -84,18 +87,19 @@ export const setTimer = Effect.fnUntracedEager(function*(
   }
   // Caller-managed transactions never wait for the server's own. If they kept writing a packed row, the server's
   // transactions would keep conflicting with them.
-  if (tx.isCallerManaged && !isOwn && agenda.stored !== undefined) agenda.split()
+  if (tx.isCallerManaged && !isOwnHandler && agenda.stored !== undefined) agenda.split()
   agenda.putTimer(timer, previous)
   if (keys.isDefinitionHosted) {
     agenda.ensureAlarmDueBy(due)
-    expectHost(tx.keyspace, definition.name, TIMERS)
+    expectHost(tx.keyspace, definition.name, TIMER_WORK)
   } else {
     wakeConsumers(tx, keys)
   }
   return id
 })
 
-const TIMERS: HostWork = {
+/** Tells `expectHost` how to find due timers, so that it can warn if no process hosts their definition. */
+const TIMER_WORK: HostWork = {
   noun: "timers",
   readDueMillis: (tx, indexes) =>
     Effect.map(readNextAlarms(tx, indexes), ([first]) => first === undefined ? Infinity : dueMillisOf(first))
@@ -133,8 +137,8 @@ export const cancelTimer = Effect.fnUntracedEager(function*(
   keys: ServerKeys,
   id: string
 ): Effect.fn.Return<boolean> {
-  const isOwn = areCurrentKeys(tx, keys)
-  if (!isOwn || keys.wasSplit) {
+  const isOwnHandler = areCurrentKeys(tx, keys)
+  if (!isOwnHandler || keys.wasSplit) {
     yield* tx.prefetch(() => [keys.agenda, keys.header, keys.backoff, TimerIds.of(keys).pack([id])])
   }
   const agenda = yield* openForTimer(yield* readAgenda(tx, keys), id)
