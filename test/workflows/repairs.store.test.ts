@@ -6,14 +6,16 @@ import { assert } from "@effect/vitest"
 import { Effect, Exit, Latch, Schema, Semaphore } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import { PAGE_ROWS } from "../../src/internal/workflows/storage/stateMachine.ts"
 import { captureLogs } from "../server/support.ts"
 import { overtake } from "../support/commits.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { atFirst, failOnce, result, resume, runUntilCrash, SHORT_LEASE, test as race } from "./controlled.ts"
+import { atFirst, failOnce, result, resume, retry, runUntilCrash, SHORT_LEASE, test as race } from "./controlled.ts"
 import {
   awaitGate,
   awaitSignal,
   Child,
+  concurrently,
   detailOf,
   finish,
   Flow,
@@ -116,6 +118,20 @@ workflowSuite("giveUp", (test) => {
     })
   )
 
+  test(
+    "it does not give up a request that a deploy moves to the place of a finalizer that is given up",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const requests = inOrder(request(log, "card"), request([], "stock", { undo: bug }))
+      const old = yield* startFlow(inOrder(requests, onEnd(bug), soldOut))
+      const [, , , { givenUp }] = yield* Effect.all([start(), untilGiveUpApplies, old.stop, giveUp])
+      assert.include(givenUp, "compensation or finalizer 3")
+      const added = onEnd(Effect.succeed(""))
+      yield* Effect.andThen(startFlow(inOrder(added, added, requests, soldOut)), untilStatus("failed"))
+      assert.deepStrictEqual(log, ["card", "undo card"])
+    })
+  )
+
   for (const [failure, cleanUp] of Object.entries({ crashes: bug, "has died": closed })) {
     test(
       `a live order goes on without a clean-up inside an activity that ${failure}`,
@@ -213,6 +229,20 @@ workflowSuite("terminate", (test) => {
       yield* Effect.all([terminate, startFlow(awaitGate), untilStatus("interrupted"), paid.open])
       yield* untilStatus("interrupted", 1, Child)
       assert.deepStrictEqual(log, ["pay", "undo pay"])
+    })
+  )
+
+  test.slow(
+    "get still shows its requests after a worker has deleted the many steps that an earlier retry has discarded",
+    Effect.gen(function*() {
+      const steps = Array.from({ length: PAGE_ROWS + 1 }, (_, index) => step([], `pack ${index}`))
+      const order = inOrder(request([], "card"), step([], "quote"), concurrently(...steps), step([], "ship", soldOut))
+      const worker = Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => order)
+      const old = yield* startProcess(worker)
+      yield* Effect.all([start(), untilStatus("stopped"), old.stop, retry({ from: "quote" }), interrupt(true)])
+      yield* Effect.andThen(terminate, startProcess(worker))
+      const { unsettled } = yield* untilStatus("interrupted")
+      assert.deepStrictEqual([unsettled, yield* terminate].map((each) => each && namesOf(each)), [["card"], ["card"]])
     })
   )
 

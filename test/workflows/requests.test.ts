@@ -45,7 +45,7 @@ const makeBank = () => {
       bank.log.push(`${callback}${detail} at ${Math.floor(now / 60_000)}`)
       return bank[callback] as Effect.Effect<A, unknown>
     })
-  const charge = (options: { readonly retry?: Schedule.Schedule<unknown> } = {}) =>
+  const charge = (options: { readonly name?: string; readonly retry?: Schedule.Schedule<unknown> } = {}) =>
     DgenWorkflow.compensable({
       name: "charge",
       success: Schema.String,
@@ -454,6 +454,17 @@ test(
     assert.match(refusal.message, /Ask the provider.*workflows resume --force/)
     for (const key of [...bank.keys.send, ...bank.keys.compensate]) assert.include(refusal.message, key)
     assert.deepStrictEqual([yield* after("1 hour"), bank.count("compensate")], [before, 1])
+  })
+)
+
+test(
+  "the refusal of resume shows the keys of a request that has a long name",
+  Effect.fnUntraced(function*(bank) {
+    bank.compensate = down
+    const order = Effect.andThen(bank.charge({ name: "charge ".repeat(100) }), soldOut)
+    yield* Effect.all([Effect.flatten(run(order)), TestClock.adjust("2 days"), deploy(order), after("1 second")])
+    const { message } = yield* Effect.flip(resume)
+    assert.includeMembers(message.split(/\W/), [...bank.keys.send, ...bank.keys.compensate])
   })
 )
 

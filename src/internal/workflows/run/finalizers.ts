@@ -140,9 +140,10 @@ const describe = (what: string, all: ReadonlyArray<Failure>): ReadonlyArray<stri
   return [`${failures.length === 1 ? names : `each of these ${failures.length}, ${names},`} ${what}: ${error}`, ...more]
 }
 
+/** The name is shortened, so that the keys stay within `MAX_ERROR_CHARS`. */
 const describeExpiry = ({ keys }: Finalizer, activity: string): string =>
-  `the activity ${formatElement(activity)} first ran more than 12 hours ago, so the provider may have forgotten its ` +
-  "idempotency key, and a repetition could take effect a second time" +
+  `the activity ${sanitizeText(formatElement(activity), 200)} first ran more than 12 hours ago, so the provider may ` +
+  "have forgotten its idempotency key, and a repetition could take effect a second time" +
   (keys === undefined ? "" : `. The request has the key ${keys.request}, and its compensation has the key ${keys.undo}`)
 
 export class Finalizers {
@@ -171,9 +172,13 @@ export class Finalizers {
     return failed.map(([, { value }]) => value as string).filter((name) => !this.givenUp.includes(name))
   }
 
-  /** A finalizer that has died before its first activity was named by its place. */
+  /**
+   * A finalizer that has died before its first activity was named by its place. A deploy can move the compensation of a
+   * request to that place, and that compensation must still run, because the operator was never told of its request.
+   */
   isGivenUp(finalizer: Finalizer): boolean {
-    return this.givenUp.some((name) => name === fitToKey(nameOf(finalizer)) || name === fitToKey(finalizer.place))
+    const place = finalizer.undoes === undefined ? fitToKey(finalizer.place) : undefined
+    return this.givenUp.some((name) => name === fitToKey(nameOf(finalizer)) || name === place)
   }
 
   /**
