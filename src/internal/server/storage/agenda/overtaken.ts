@@ -1,13 +1,13 @@
 /**
  * Keeps a busy server from making an application's own SQL transaction (`transactWith`) fail again and again.
  *
- * A server's timers, its next wake-up time and its count of idempotency records normally share one row, its _agenda_.
- * Suppose that the application sets a timer with `transactWith`. Before its `COMMIT`, the server handles a call with an
- * idempotency key, which changes that row. The `COMMIT` fails, and so would every retry.
+ * A server's timers and its next wake-up time normally share one row, its _agenda_. Suppose that the application sets
+ * a timer with `transactWith`. Before its `COMMIT`, the server handles a call that sets another timer, which changes
+ * that row. The `COMMIT` fails, and so would every retry.
  *
- * The cure is to _split_ the agenda: the timers and the count move to rows of their own, so the agenda's row changes
- * only with the wake-up time. The library does not learn the result of a `COMMIT`. So this module polls the agendas
- * that a `transactWith` has read, and splits them if another transaction changes one first.
+ * The cure is to _split_ the agenda: the timers move to rows of their own, so the agenda's row changes only with the
+ * wake-up time. The library does not learn the result of a `COMMIT`. So this module polls the agendas that a
+ * `transactWith` has read, and splits them if another transaction changes one first.
  *
  * Owner: a background task of the tenant layer. At most one runs for the first agenda of a `transactWith`.
  *
