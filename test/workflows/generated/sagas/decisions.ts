@@ -25,7 +25,7 @@ export interface Desk {
   /** The problems to which the operator has already reacted without reading them. */
   readonly skimmed: Set<string>
   readonly violations: Array<string>
-  readonly workers: { crashedAt: number; hasFault: boolean }
+  readonly workers: { crashedAt: number; hasFault: boolean; faultEndsAt: number }
 }
 
 type Command = "giveUp" | "terminate"

@@ -109,7 +109,12 @@ export const startWorkers = Effect.fnUntraced(function*(desk: Desk) {
       return isChanged && fault!.isDeploy ? replace(0) : Effect.void
     })
   if (fault !== undefined) {
-    const phases = [Effect.delay(setFault(true), fault.fromMillis), Effect.delay(setFault(false), fault.millis)]
+    const noteEnd = Effect.sync(() => workers.faultEndsAt = clock.currentTimeMillisUnsafe() + fault.millis)
+    const phases = [
+      Effect.delay(setFault(true), fault.fromMillis),
+      noteEnd,
+      Effect.delay(setFault(false), fault.millis)
+    ]
     yield* Effect.forkScoped(Effect.all(phases))
   }
   // The holder of this permit knows that no process is being replaced.

@@ -1,5 +1,5 @@
 /** Runs the orders of a generated saga with its faults and its operator, and checks everything once all have ended. */
-import { Array, Effect, Exit, Layer, Logger, Option, References, type Semaphore, Stream } from "effect"
+import { Array, Clock, Effect, Exit, Layer, Logger, Option, References, type Semaphore, Stream } from "effect"
 import { Admin, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
@@ -62,6 +62,13 @@ const inspect = Effect.fnUntraced(function*(desk: Desk, ends: ReadonlyArray<End>
   yield* Effect.forEach(items, (problem) => handleProblem(desk, problem), { concurrency: "unbounded" })
 })
 
+/** A jump stops at the end of a fault. It would otherwise make an outage longer, so that it can reach twelve hours. */
+const jump = ({ workers }: Desk, millis: number) =>
+  Effect.flatMap(Clock.currentTimeMillis, (now) => {
+    const restMillis = workers.faultEndsAt - now
+    return skip(restMillis > 0 ? Math.min(millis, restMillis) : millis)
+  })
+
 /** Lets the operator work until all executions have ended, all calls have arrived, and everything is settled. */
 const patrol = Effect.fnUntraced(function*(desk: Desk, oneAtATime: Semaphore.Semaphore) {
   const { journal, provider, violations } = desk
@@ -79,7 +86,7 @@ const patrol = Effect.fnUntraced(function*(desk: Desk, oneAtATime: Semaphore.Sem
     yield* Effect.sleep(PATROL_MILLIS)
     // A process that starts, or a run that wakes up, may be about to call the provider. The clock must not jump in that call.
     yield* oneAtATime.withPermit(
-      Effect.flatMap(Effect.tap(readEnds, idle), (ends) => isIdle(ends, journal) ? skip(jumpMillis) : Effect.void)
+      Effect.flatMap(Effect.tap(readEnds, idle), (ends) => isIdle(ends, journal) ? jump(desk, jumpMillis) : Effect.void)
     )
   }
 })
@@ -97,7 +104,7 @@ const runOrders = Effect.fnUntraced(function*(saga: Saga, logs: ReadonlyArray<st
     settlements: new Set(),
     skimmed: new Set(),
     violations: [],
-    workers: { crashedAt: Infinity, hasFault: saga.fault?.fromMillis === 0 }
+    workers: { crashedAt: Infinity, hasFault: saga.fault?.fromMillis === 0, faultEndsAt: Infinity }
   }
   if (saga.cancel?.number === 0) yield* cancelFirst(desk)
   const { oneAtATime, state: workers } = yield* startWorkers(desk)
