@@ -49,7 +49,7 @@ import { openAgenda } from "../storage/agenda/access.ts"
 import { KEEP_ONLY_ALARM } from "../storage/agenda/row.ts"
 import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
-import { removeFromList } from "../storage/state.ts"
+import { removeFromServerList } from "../storage/state.ts"
 import { notifyDeleted } from "../storage/stateWrite.ts"
 
 interface KillTarget {
@@ -125,7 +125,7 @@ const blindDelete = Effect.fnUntraced(function*(server: KillTarget) {
   const list = ServerList.of(keys.ref.indexes)
   const [entry] = yield* allReads([list.get(tx, [keys.tuid]), deleteIndexRows(tx, keys)])
   if (entry === "stored") {
-    removeFromList(tx, keys)
+    removeFromServerList(tx, keys)
     list.set(tx, [keys.tuid], "killed")
   }
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
@@ -156,7 +156,7 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const callers = yield* readWaitingCallers(tx, keys)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(tx, Replies.killed)
-  if (entry === "stored") removeFromList(tx, keys)
+  if (entry === "stored") removeFromServerList(tx, keys)
   else list.clear(tx, [keys.tuid])
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   if (definition.hosted) tx.clear(keys.ref.readyKey)

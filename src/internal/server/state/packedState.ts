@@ -9,13 +9,15 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { damaged, PackBuilder, PackCursor } from "./packFormat.ts"
 import { decodeRows, isPack } from "./packs.ts"
 
-/** The bytes of the pack. A cache holds them as a latin1 string, which keeps no larger buffer alive. */
+/** The bytes of the pack, as an array or as a latin1 string. */
 export type PackedState = Bytes.CompactValue
 
 /** The packed form of a state that has no rows yet. */
 export const NO_ROWS: PackedState = ""
 
-export const toRetained = (packed: PackedState): string => typeof packed === "string" ? packed : Bytes.toLatin1(packed)
+/** Returns the bytes as a string. An array can be a view of a larger buffer, which a cache would then keep alive. */
+export const toCachedForm = (packed: PackedState): string =>
+  typeof packed === "string" ? packed : Bytes.toLatin1(packed)
 
 /** The prefix of the keys in a packed state. */
 export const NO_PREFIX = new Uint8Array(0)
@@ -34,8 +36,8 @@ const byKey = (a: RowChange, b: RowChange): number => Tuple.compareBytes(a.key, 
 /**
  * Applies changes to a packed state, in one pass over its bytes. The keys of the changes have a prefix of
  * `prefixLength` bytes. A row that one change sets is kept, even if another clears its key. Throws `CodecError` if the
- * pack is damaged. It runs for every change of the state, so it skips the optional step that removes an item's id from
- * its value.
+ * pack is damaged. It runs for every change of the state, so it stores the new values as they are, although the format
+ * could shorten a value that repeats a part of its key.
  */
 export const repack = (packed: PackedState, changes: ReadonlyArray<RowChange>, prefixLength: number): PackedState => {
   const row = new PackCursor(packed === NO_ROWS ? EMPTY_PACK : Bytes.fromCompact(packed))
@@ -55,6 +57,7 @@ export const unpackState = (packed: PackedState, prefix: Uint8Array = NO_PREFIX)
   if (packed === NO_ROWS) return []
   const rows = decodeRows(Bytes.fromCompact(packed))
   const isOutOfOrder = rows.some((row, index) => index > 0 && byKey(rows[index - 1]!, row) >= 0)
+  // A pack never contains another pack. The key of such a row would sort last.
   if (isOutOfOrder || isPack(rows.at(-1)!, NO_PREFIX)) throw damaged()
   return prefix === NO_PREFIX ? rows : rows.map(({ key, value }) => ({ key: Bytes.concat(prefix, key), value }))
 }

@@ -85,11 +85,11 @@ export const mayPack = memoize(({ hosted, state }: Definition): boolean => hoste
  * Remembers whether a definition's recently seen states had rows of their own. If so, reading those rows together with
  * the header saves a round trip.
  */
-export const splitStates = new ReadHint()
+export const stateRowsHint = new ReadHint()
 
 /** Returns whether a state of which this process knows nothing is likely enough to be split to prefetch its rows. */
 export const isLikelySplit = (tx: Attempt, definition: Definition): boolean =>
-  !mayPack(definition) || splitStates.isLikely(tx, definition)
+  !mayPack(definition) || stateRowsHint.isLikely(tx, definition)
 
 /** Maximum number of rows that are read before the header shows whether the state is needed, and how large it is. */
 const MAX_PREFETCHED_ROWS = 40
@@ -174,7 +174,7 @@ export const readState = (
     )
   return withAttempt((tx) => {
     if (knownRows !== undefined) return decode(knownRows)
-    if (purpose !== "feed") splitStates.record(tx, definition, packedState === undefined ? "needed" : "unneeded")
+    if (purpose !== "feed") stateRowsHint.record(tx, definition, packedState === undefined ? "needed" : "unneeded")
     if (packedState !== undefined) {
       return withJson(migrateToLatest(codec.fromPacked(packedState)), () => unpackState(packedState, keys.state))
     }
@@ -200,13 +200,13 @@ export const readCurrentState = (definition: Definition, keys: ServerKeys) =>
   )
 
 /** Lists and counts a server. The transaction must have read that the server has no header, and write one. */
-export const addToList = (tx: Attempt, { ref, tuid }: ServerKeys): void => {
+export const addToServerList = (tx: Attempt, { ref, tuid }: ServerKeys): void => {
   ServerList.of(ref.indexes).set(tx, [tuid], "stored")
   ServerCount.of(ref.indexes).add(tx, [], 1)
 }
 
-/** Reverses `addToList`. The transaction must have read that the server has a state, and delete it. */
-export const removeFromList = (tx: Attempt, { ref, tuid }: ServerKeys): void => {
+/** Reverses `addToServerList`. The transaction must have read that the server has a state, and delete it. */
+export const removeFromServerList = (tx: Attempt, { ref, tuid }: ServerKeys): void => {
   ServerList.of(ref.indexes).clear(tx, [tuid])
   ServerCount.of(ref.indexes).add(tx, [], -1)
 }

@@ -6,6 +6,10 @@
  * result, so the attempt waits and repeats its body. If this code cannot continue the history, `run.reportMismatch`
  * stops the run without failing the execution, so that another version of the code can continue.
  *
+ * An activity often calls a _provider_: another system, such as a bank, that ignores a repeated idempotency key, but
+ * only for some hours. A `compensable` request is such a call with a compensation, which undoes it if the execution
+ * fails. A compensation that fails stops the execution, until it succeeds or an operator _gives it up_.
+ *
  * Two values of a fiber's context say where it runs. Its `Frame` has a `call` inside an activity, and none in the
  * workflow's function. `CurrentFinalizer` is set inside a compensation or another finalizer.
  */
@@ -97,7 +101,8 @@ export const withPatches = <A>(operation: string, name: string, use: (patches: P
     if (typeof name !== "string" || name === "") return reject("the name of a patch must be a non-empty string")
     if (frame === undefined) return reject("call it in the function of a workflow that DgenWorkflow.layer is running")
     if (frame.call !== undefined) return reject("call it in the workflow's function, and not inside an activity")
-    return frame.run.loop.isDropped ? Effect.interrupt : Effect.succeed(use(frame.run.patches))
+    const isRunAbandoned = frame.run.loop.isDropped
+    return isRunAbandoned ? Effect.interrupt : Effect.succeed(use(frame.run.patches))
   })
 
 /** `SuspendOnFailure` turns an encoded error into a defect, which tools show. Decoding it hides its redacted parts. */
@@ -156,10 +161,10 @@ const reliesOnKey = ({ annotations, name }: Activity.Any): boolean =>
   !Context.get(annotations, IsTransactional) && !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
 
 /** Adds the time of an activity's first attempt to the next commit. Returns `false` if the history already has it. */
-const stageFirstAttempt = ({ history, now }: Run, name: string, isRequest: boolean): boolean => {
+const stageFirstAttempt = ({ history, now }: Run, name: string, isCompensable: boolean): boolean => {
   const path = firstAttemptOf(name)
   if (history.get(path) !== undefined) return false
-  history.put(path, { at: now, value: true, ...isRequest && { request: name } })
+  history.put(path, { at: now, value: true, ...isCompensable && { request: name } })
   return true
 }
 
@@ -185,6 +190,7 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   let failing: FailingActivity | undefined
   for (let waits = 0;; waits++) {
     if (finalizer !== undefined && mayKeyHaveExpired(run.history.get(firstAttemptOf(activity.name)), run.now)) {
+      // This never returns. The execution stops until an operator has asked the provider, and decided how to go on.
       return yield* run.finalizers.holdExpired(finalizer, activity.name)
     }
     const exit = yield* Effect.exit(run.retries.during(failing, execute))
@@ -207,9 +213,11 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
       failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, reason)
       const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
       const backoff = run.retries.during(failing, waitInActivity(run, delayMillis))
-      // Every failure of a `compensable` request's compensation is a problem, so that an operator can give it up.
+      // `undoes` names the `compensable` request of a compensation. Even a temporary failure of such a compensation is
+      // reported as a crash during the wait, so that an operator can give it up.
       yield* finalizer?.undoes === undefined ? backoff : run.finalizers.whileCrashed(finalizer, exit.cause, backoff)
     }
+    // The repeated body calls its nested activities again, which must not count as a second use of their names.
     const frame = yield* CurrentFrame
     frame!.call!.nestedKeys.clear()
   }
@@ -272,6 +280,7 @@ export const executeActivity = Effect.fnUntraced(function*(
       ownFinalizers = run.finalizers.follow(own.scope, own, "compensation or finalizer", formatAttempt(name, attempt))
       return Exit.isSuccess(exit) ? Effect.void : onFailure(exit.cause)
     }
+    // If one of those finalizers has died, the attempt must not end, because a replay would skip it and miss that.
     const result = Effect.onExit(
       Workflow.intoResult(Effect.onExit(encoded, beforeClose)),
       () => run.finalizers.holdIfDead(ownFinalizers)
@@ -289,7 +298,8 @@ export const executeActivity = Effect.fnUntraced(function*(
     const provided = Effect.provideService(Effect.provideService(result, WorkflowInstance, own), CurrentKeyScope, keys)
     return Effect.uninterruptibleMask((restore) => Effect.flatMap(restore(provided), store))
   })
-  const reported = run.owner.reportActivity(run, isSilent(context) ? Effect.withSpan(body, name) : body)
+  const isParentSpanReplayed = isSilent(context)
+  const reported = run.owner.reportActivity(run, isParentSpanReplayed ? Effect.withSpan(body, name) : body)
   const workClass = attempt > 1 ? "retry" : "background"
   const scheduled = Effect.provideService(
     Effect.andThen(yieldInHandler("starts"), reported),
@@ -297,15 +307,18 @@ export const executeActivity = Effect.fnUntraced(function*(
     workClass
   )
   // A provider forgets idempotency keys, so a repetition is safe only for a while. The time of the first attempt is
-  // therefore stored for a finalizer's activity, and for a `compensable` request, which alone is in `markedFirst`.
-  const storesStart = finalizer === undefined ? run.loop.markedFirst.has(toEventKey(path)) : reliesOnKey(activity)
-  const prepare = storesStart ? () => stageFirstAttempt(run, name, finalizer === undefined) : undefined
+  // therefore stored for a finalizer's activity, and for a `compensable` request.
+  const isCompensable = finalizer === undefined && run.loop.markedFirst.has(toEventKey(path))
+  const storesStart = finalizer === undefined ? isCompensable : reliesOnKey(activity)
+  const prepare = storesStart ? () => stageFirstAttempt(run, name, isCompensable) : undefined
   const call = run.calls.perform(frame.call, path, scheduled, prepare)
   const isInFunction = frame.call === undefined && finalizer === undefined
+  // If the function fails meanwhile, a transactional activity is interrupted, or it could commit during compensations.
   const stored = isInFunction && Context.get(activity.annotations, IsTransactional)
     ? interruptOnFailure(run, call)
     : call
   const exit = Effect.flatMap(stored, (json) => decodeStored(subject, activity, json))
+  // `retries` counts the activity's failed attempts, so that it can log them and report one that keeps failing.
   return new Workflow.Complete({
     exit: yield* run.retries.followAttempt(name, attempt, frame.call !== undefined, exit)
   })

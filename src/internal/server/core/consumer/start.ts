@@ -28,7 +28,7 @@ import { initialHeader, latestStateVersion, type ServerHeader } from "../../stor
 import { type ServerKeys, States } from "../../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../../storage/loadFailure.ts"
 import { writeManifest } from "../../storage/manifest.ts"
-import { addToList, decodeHeader, readState, withServerIdentity } from "../../storage/state.ts"
+import { addToServerList, decodeHeader, readState, withServerIdentity } from "../../storage/state.ts"
 import { writeHeader, writeState } from "../../storage/stateWrite.ts"
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
@@ -82,7 +82,7 @@ const writeInitialState = Effect.fnUntraced(
     // A reset also moves the server to the latest state version.
     const baseHeader = header ?? initialHeader(definition)
     const indexes = yield* indexInitialState({ definition, keys }, tx, baseHeader, stored.value)
-    if (header === undefined) addToList(tx, keys)
+    if (header === undefined) addToServerList(tx, keys)
     writeHeader(tx, keys, {
       ...baseHeader,
       indexes,

@@ -23,18 +23,18 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import type { Stored } from "../../state/codec.ts"
-import { NO_ROWS, toRetained } from "../../state/packedState.ts"
+import { NO_ROWS, toCachedForm } from "../../state/packedState.ts"
 import * as Header from "../../storage/header.ts"
 import { clearingLoadFailure, loadFailureKey } from "../../storage/loadFailure.ts"
 import {
-  addToList,
+  addToServerList,
   decodeHeader,
   firstStateRows,
   isLikelySplit,
   OutdatedState,
   readState,
   type ServerRecord,
-  splitStates
+  stateRowsHint
 } from "../../storage/state.ts"
 import { replicateWrites } from "../../storage/stateReplica.ts"
 import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
@@ -151,10 +151,12 @@ const runInit = (
   invoker: HandlerInvoker
 ): Effect.Effect<LoadedRecord, never> => {
   const { writeCount } = tx
-  splitStates.record(tx, server.definition, "unneeded")
+  // A new server has no state rows, which counts against prefetching them for the next server of its definition.
+  stateRowsHint.record(tx, server.definition, "unneeded")
   const init = invoker.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))
   return Effect.map(Effect.orDie(init), ({ state }) => {
     const header = Header.initialHeader(server.definition)
+    // Handlers must see the state as it would be read back from the store. `preview` computes that without writing.
     const normalized = server.codec.preview(server.keys.state, undefined, state)
     const hasInitWrites = tx.writeCount > writeCount
     return { header, state: normalized === undefined ? state : normalized.value, stored: undefined, hasInitWrites }
@@ -172,6 +174,7 @@ export const makeStateNormalizer = (
   { codec, keys }: ServerInstance,
   loaded: LoadedRecord
 ): (state: unknown) => Pick<Stored<unknown>, "value" | "size"> | undefined => {
+  // A state that is stored in an earlier schema version is compared with its encoded migration, the `draft`, if any.
   let stored = loaded.stored instanceof OutdatedState ? loaded.stored.draft : loaded.stored
   return (state) => {
     if (Object.is(state, loaded.state)) return { value: state, size: loaded.header.stateSize ?? 0 }
@@ -212,10 +215,11 @@ export const saveRecord = (
   return Effect.mapEager(written, ({ packedState, stored }) => {
     const version = Bytes.toLatin1(tx.attemptId)
     const stateVersion = Header.latestStateVersion(definition)
-    if (loaded.stored === undefined) addToList(tx, keys)
+    if (loaded.stored === undefined) addToServerList(tx, keys)
     if (stored.size >= LARGE_STATE_BYTES) reportLargeState(server, tx, stored.size, loaded.header.stateSize ?? 0)
     const header = writeHeader(tx, keys, { ...changed, version, stateVersion, stateSize: stored.size, packedState })
-    if (!hasStateRows(loaded) && header.packedState === undefined) splitStates.record(tx, definition, "needed")
+    if (!hasStateRows(loaded) && header.packedState === undefined) stateRowsHint.record(tx, definition, "needed")
+    // Subscriptions in this process apply the writes to their copy of the state, instead of reading all of it again.
     replicateWrites(tx, keys, loaded.header.version)
     return cacheOnPreCommit(server, tx, header, stored.value, stored)
   })
@@ -239,9 +243,9 @@ const cacheOnPreCommit = (
   state: unknown,
   stored: ServerRecord["stored"]
 ): ServerRecord => {
-  // The packed bytes are needed only to assume the header without reading it, which inline calls do after a streak of
-  // cache hits (`server/core/inline/directReads.ts`).
-  const packedState = header.packedState && (server.hitStreak > 0 ? toRetained(header.packedState) : NO_ROWS)
+  // After a streak of cache hits, inline calls assume the header without reading it (`../inline/directReads.ts`).
+  // Only that needs the packed bytes. Otherwise the empty `NO_ROWS` saves memory, and still marks the state as packed.
+  const packedState = header.packedState && (server.hitStreak > 0 ? toCachedForm(header.packedState) : NO_ROWS)
   const record = { header: { ...header, packedState }, state, stored }
   if (server.options.cache && stored !== undefined) tx.onPreCommitted.push(() => server.cache.set(record))
   return record

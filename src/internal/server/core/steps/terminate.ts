@@ -20,7 +20,7 @@ import { freeOpen } from "../../storage/idempotency/records.ts"
 import { States, SubscriptionsEnded } from "../../storage/layout.ts"
 import { loadFailureKey } from "../../storage/loadFailure.ts"
 import { clearUnusedCounters } from "../../storage/queueCounters.ts"
-import { removeFromList, type ServerRecord } from "../../storage/state.ts"
+import { removeFromServerList, type ServerRecord } from "../../storage/state.ts"
 import { hasStateRows, notifyDeleted } from "../../storage/stateWrite.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
@@ -50,7 +50,7 @@ export const terminate = Effect.fnUntraced(function*(
   // The agenda holds the server's timers, and its alarms: the times at which the server must next be woken.
   const agenda = yield* openAgenda(tx, keys)
   agenda.removeAllTimers()
-  if (loaded.stored !== undefined) removeFromList(tx, keys)
+  if (loaded.stored !== undefined) removeFromServerList(tx, keys)
   tx.clear(loadFailureKey(keys))
   const { events, name } = server.definition
   if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))

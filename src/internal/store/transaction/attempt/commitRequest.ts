@@ -1,18 +1,20 @@
 /**
  * The request that a transaction attempt passes to the driver's `commit`: its writes, the ranges that must not have
- * changed since it read them, and the watches to arm. `Backend.ts` documents the fields.
+ * changed since it read them, and the keys to watch afterwards. It is a class so that `writeConflicts`, the ranges that
+ * it writes, are computed only for a driver that needs them.
  *
  * Owner: the attempt. The driver reads the request once.
  */
 import type { CommitRequest, KeyRange, Mutation, WatchRequest } from "../../../../Backend.ts"
 import { writeConflictsOf } from "../../../backend/shared/directory.ts"
 
-/** A commit request that computes its write conflicts on demand, because not every driver needs them. */
 export class AttemptCommitRequest implements CommitRequest {
   readonly mutations: ReadonlyArray<Mutation>
   readonly readConflicts: ReadonlyArray<KeyRange>
   readonly watches: ReadonlyArray<WatchRequest>
+  /** Whether another process probably watches a written key, so that the driver must notify it without delay. */
   readonly isAwaited: boolean
+  /** Whether a subscription, such as one to a server's state, may be watching a written key. */
   readonly mayHaveSubscribers: boolean
 
   constructor(
