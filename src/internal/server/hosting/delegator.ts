@@ -1,14 +1,14 @@
 /**
  * Lets a host that cannot run a server, because of the version of its code, ask other hosts to run it.
  *
- * During a rolling deployment, a new process may send a new kind of message to a server that is assigned to an old
- * host. That host cannot decode the message, so it _declines_ the server's turn (its next batch). The message would
- * block the queue, although a new host could handle it. The old host therefore _delegates_ the server. Hosts tell
- * versions apart by a checksum of their schemas.
+ * During a rolling deployment, a new process may send a new kind of message to a server that is placed on an old
+ * host, its _preferred_ host. That host cannot decode the message, so it _declines_ the server's turn (its next batch).
+ * The message would block the queue, although a new host could handle it. The old host therefore _delegates_ the
+ * server. Hosts tell versions apart by a checksum of their schemas.
  *
  * Owner: one delegator per host. Its writes run in the scope of the tenant layer, and one that fails is dropped.
  *
- * 1. The assigned host stays responsible for the server. It is notified of all work, retries with backoff, and
+ * 1. The preferred host stays responsible for the server. It is notified of all work, retries with backoff, and
  *    delegates after each turn that it had to decline. A lost request therefore only causes a delay.
  * 2. A request is written to the log from which hosts learn of work. It has a route: the hosts to try, in order. A host
  *    that declines too passes the rest of the route on, so no request returns to a host.
@@ -39,7 +39,7 @@ import type { Membership, PeerHost } from "./membership.ts"
 /** Maximum number of hosts that one request visits. */
 const MAX_ROUTE_LENGTH = 32
 
-/** Twice the longest backoff, so that an assigned host that still declines a server renews its delegation in time. */
+/** Twice the longest backoff, so that a preferred host that still declines a server renews its delegation in time. */
 const DELEGATION_MILLIS = 2 * WALL_CLOCK_POLL_MILLIS
 
 /** Limits the size of the requests that one transaction writes, because they form a single log entry. */

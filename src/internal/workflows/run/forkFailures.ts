@@ -55,7 +55,7 @@ export class ForkFailures implements Supervisor {
     const isReceived = fiber === this.#root || (parent !== undefined && isAwaiting(parent, fiber))
     // The same error may have been collected from a fork that was joined only after it had failed.
     if (isReceived) this.causes.delete(error)
-    // A defect is always collected, but a typed error only if the parent waits for something else. A parent that is
+    // Otherwise a defect is collected, but a typed error only if the parent waits for something else. A parent that is
     // still running may pass the error on. So do races and streams, whose fibers have no parent.
     else if (Cause.hasDies(exit.cause) || (parent?.isBlocked && !Cause.isDone(error))) {
       this.causes.set(error, exit.cause)

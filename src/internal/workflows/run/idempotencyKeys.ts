@@ -31,7 +31,7 @@ interface Attempt {
 export const toKey = (salt: string, compensatedAttempts: string, executionId: string, name: string): string =>
   deriveIdentity(`${salt}/${compensatedAttempts}`, executionId, name)
 
-/** The value of `compensatedAttempts` if no attempt has compensated. Each one that has appends `/` and its number. */
+/** The value of `compensatedAttempts` if no earlier attempt has compensated. */
 const NONE_COMPENSATED = "0"
 
 /** Returns the key that a workflow's function derives outside its activities, as for a `compensable` request. */

@@ -1,7 +1,7 @@
 /**
  * Deletes a server whose handler has returned `DgenServer.terminate`, so that a server whose work is done takes no
  * space. The commit of that message deletes the server's header, state, index rows and timers, and its entry in the
- * definition's list of servers. A later message to the same tuid finds a new server in its initial state.
+ * definition's list of servers. A server that later has the same tuid begins in its initial state.
  *
  * 1. A call whose handler has deferred its reply can no longer get one. It fails with `ServerKilled`, and its
  *    idempotency key can be used again.
