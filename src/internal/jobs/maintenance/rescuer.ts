@@ -114,7 +114,7 @@ const hasHeartbeatBefore = (
 
 /**
  * Reads what one iteration needs. It includes two watched keys, so that the wait after the iteration misses no change:
- * "changed" follows every change of a job, and "revoked" only the revocation of a lease.
+ * "changed" follows every change of a job, and "revoked" a revoked lease or a new lease timeout.
  */
 const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
   const { keys } = runtime

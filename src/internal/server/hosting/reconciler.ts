@@ -19,8 +19,8 @@
  * 2. Each pass continues the scan of the servers, and the scan of each definition's alarms. A scan that reaches its end
  *    starts again. The passes stop when the tenant has had no commit for a whole _round_: the time until every scan has
  *    covered everything once. (Scans of different lengths may never end in the same pass.)
- * 3. Processes that have written since their last pass share a stored cursor. An idle one keeps its cursor in memory,
- *    because storing it would be a commit, and would keep the others scanning.
+ * 3. Tenant layers that have written since their last pass share a stored cursor. An idle one keeps its cursor in
+ *    memory, because storing it would be a commit, and would keep the others scanning.
  * 4. The reconciler does no work of a server, but marks it ready or sets its alarm. Marking a server that has no work
  *    costs one empty batch.
  */

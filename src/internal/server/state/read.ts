@@ -4,7 +4,7 @@
  *
  * - a _term_ is one encoded value
  * - _assigns_ are an object, stored entry by entry
- * - _components_ are a list, stored item by item. Each item has an id, and an _order key_: a string by which it sorts
+ * - _components_ are a list or a map, stored item by item. An item has an id, and an _order key_ by which it sorts
  *
  * A part's keys contain the tag 0, 1 or 2 for its form. A state is therefore read as it was written, even if the schema
  * has changed since.

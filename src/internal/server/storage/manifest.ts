@@ -13,9 +13,9 @@
  *    create the manifest if none exists (`declareSecrets`). These writers are a sender whose payload schemas have
  *    redacted fields, a `callTx` that writes a state, an emitter of events of which any version has redacted fields,
  *    and a _guest_: a process that handles its own calls without being a host (`layerInline`).
- * 4. A guest with newer code could create a state that no host can read. So it may use only a schema version that a
- *    host has _published_, that is, listed in the manifest. A host that starts publishes its own version and removes
- *    all higher ones, whose hosts may have been rolled back.
+ * 4. A guest with newer code could create a state that no host can read. So it may create one only in a schema
+ *    version that a host has _published_, that is, listed in the manifest. A host that starts publishes its own version
+ *    and removes all higher ones, whose hosts may have been rolled back.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"

@@ -26,7 +26,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     name: "a retry accepts an execution that is stopped in its compensations",
     file: "tools/admin/workflows/retry.ts",
     text: "  if (isFinalizing(state, history)) return yield* refuse(\"status\", REFUSALS.finalizing)\n" +
-      "  if (Retry.isCompensated(history))",
+      "    if (Retry.isCompensated(history))",
     replacement: "if (state.status === \"failed\" && Retry.isCompensated(history))",
     violation: /is accepted although compensations have begun/
   },

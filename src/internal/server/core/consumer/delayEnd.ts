@@ -43,8 +43,8 @@ const TAIL_ROWS = 64
 /**
  * For a message whose locked handler has failed, and that was put back at the end of the queue. Other consumers can
  * move it again, so this watches the queue's count of dequeued messages (`keys.pop`). The message counts as removed
- * once any message was dequeued, no locked handler holds one, and the first in the queue has not failed. `begin` also
- * stores the time of its next retry.
+ * once any message was dequeued, no queued message holds the lock, and the first in the queue has not failed. `begin`
+ * also stores the time of its next retry.
  */
 export const endOfRequeuedDelay = (keys: ServerKeys, messageId: string, delayMillis: number): DelayEnd => {
   let initialDequeuedCount: number | undefined

@@ -3,7 +3,7 @@
  * through the queue, while _direct_ messages (inline calls, priority messages and `info`) bypass it. They share this
  * one object, so that they use one cached state, take turns instead of conflicting, and all notice a stop.
  *
- * Stopping an instance changes nothing in the store: the server's state and queue remain.
+ * Stopping an instance deletes nothing from the store: the server's state and queue remain.
  *
  * Owner: `api/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
  * inline calls and out-of-band messages share it.

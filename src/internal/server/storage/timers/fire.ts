@@ -15,10 +15,10 @@
  *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message.
- * 5. In a split agenda, firing conflicts only with new timers that are due before the next alarm. The application's own
- *    transactions can keep setting such timers, and firing would then never commit. After `MAX_CONFLICTS`, it therefore
- *    drops that conflict too, and sets the alarm to now, so that the host looks again for a timer that it may have
- *    missed.
+ * 5. In a split agenda, firing conflicts only with new timers that are due before the next alarm. Transactions that the
+ *    application commits itself do not wait for the server's other writers, and can keep setting such timers. Firing
+ *    would then never commit. After `MAX_CONFLICTS`, it therefore drops that conflict too, and sets the alarm to now,
+ *    so that the host looks again for a timer that it may have missed.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"

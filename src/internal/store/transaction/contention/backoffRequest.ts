@@ -5,8 +5,8 @@
  * Such a _starving_ transaction writes a request to the `backoff` key of each server that it uses. Writers in other
  * processes find the request, and _back off_: they wait for its `millis`. The code calls a server an `object`.
  *
- * Owner: each transaction has one `Requester` (`reservation.ts`). For each server, the process remembers until when it
- * must let another process write first.
+ * Owner: a transaction that writes to a contended server has one `Requester` (`reservation.ts`). For each server,
+ * the tenant layer remembers until when it must let another process write first.
  *
  * 1. If several transactions starve, the one that has waited longest goes first. Its `ticket` is the store's commit
  *    version when it first looks for a request, once it has its turn in its own process. A transaction with an older
