@@ -174,7 +174,8 @@ attempt:
     :: else -> goto succeed
     fi
   }
-  /* `backend/postgres/commits/groupCommit.ts` (#commit, #fail), `backend/postgres/commits/durability.ts` (#queryDurability) */
+  /* `backend/postgres/commits/groupCommit.ts` (#commit, #fail),
+     `backend/postgres/commits/durability.ts` (#queryDurability) */
   atomic {
     c.stage == REPLIED
 #ifdef WITHOUT_WARNING_CHECK
