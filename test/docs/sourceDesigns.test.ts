@@ -8,7 +8,8 @@ import { read, sources } from "./documents.ts"
 const { DgenServer, Jobs, Tenant } = Library
 
 /** The first column of each table has the names of the source design. */
-const page = read("docs/reference/source-designs.md").replaceAll(/^\|[^|]*/gm, "")
+const page = ["docs/reference/source-designs.md", "docs/internals/source-layouts.md"].map(read).join("\n")
+  .replaceAll(/^\|[^|]*/gm, "")
 
 /** The code spans that are a name or a call, without the arguments. */
 const names = [...page.matchAll(/`([^`(]*)[^`]*`/g)].map((match) => match[1]!).filter((name) => /^[\w.]+$/.test(name))

@@ -44,7 +44,7 @@ it("no other module copies a type id, a context key or a generated name of Effec
 
 it("the page on private access lists exactly the exports of effectInternals.ts", () => {
   const exported = read("src/internal/base/platform/effectInternals.ts").match(/(?<=^export \w+ )\w+/gm)!
-  const firstCells = read("docs/reference/private-access.md").match(/^\| `[^|]+/gm)!
+  const firstCells = read("docs/internals/private-access.md").match(/^\| `[^|]+/gm)!
   assert.sameMembers(firstCells.flatMap((cell) => cell.match(/\w+/g)!), [...exported])
 })
 

@@ -1,6 +1,6 @@
 /**
  * Checks the assumptions about Effect without which a handler could act twice, a refund could be lost, or a secret could be shown
- * (`docs/reference/private-access.md`). The checks observe behaviour, so they work in a minified bundle. Their fibers have
+ * (`docs/internals/private-access.md`). The checks observe behaviour, so they work in a minified bundle. Their fibers have
  * no services of the application, and end synchronously without a task or a timer.
  */
 import * as Context from "effect/Context"

@@ -1,7 +1,7 @@
 /**
  * All access to private parts of Effect: fields that it hides or does not document, and names that it does not export.
  * `test/base/runtime/effectInternals.test.ts` checks each assumption against the installed version. That test and the
- * linter keep such access out of other modules. `docs/reference/private-access.md` lists every export, and
+ * linter keep such access out of other modules. `docs/internals/private-access.md` lists every export, and
  * `effectCheck.ts` tries at start-up those on which safety rests.
  *
  * Browsers and every entry point load this module, so it imports only stable core modules of Effect.
