@@ -17,7 +17,7 @@ const TENANTS_PER_MINUTE = 5
 export const pollingTenants = memoizeAcrossCopies("pollingTenants", (_backend: Keyspace["backend"]) => ({ count: 0 }))
 
 export type PollTarget = Pick<Keyspace, "backend" | "prefix"> & {
-  /** Counts the transaction attempts of this tenant layer that have written. */
+  /** Counts the transaction attempts of this tenant layer that have written, other than polls. */
   readonly writes?: { readonly count: number } | undefined
 }
 

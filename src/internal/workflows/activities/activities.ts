@@ -7,7 +7,7 @@
  * stops the run without failing the execution, so that another version of the code can continue.
  *
  * An activity often calls a _provider_: another system, such as a bank, that ignores a repeated idempotency key, but
- * only for some hours. A `compensable` request is such a call with a compensation, which undoes it if the execution
+ * only for about a day. A `compensable` request is such a call with a compensation, which undoes it if the execution
  * fails. A compensation that fails stops the execution, until it succeeds or an operator _gives it up_.
  *
  * Two values of a fiber's context say where it runs. Its `Frame` has a `call` inside an activity, and none in the

@@ -24,9 +24,7 @@ export const requireOwnTenant = (tenant: TenantRuntime): Effect.Effect<void> =>
     "provide it together with its engine, as in Layer.provideMerge(DgenWorkflow.layer(), Tenant.layer(path))"
   )
 
-/**
- * Returns `service` with a check of the tenant, which is skipped for a fiber that acts on the execution that it runs.
- */
+/** Returns `service` with a check of the tenant in each operation, except the steps of the caller's own run. */
 export const onlyInOwnTenant = (engine: Engine, service: Service): Service => {
   const check = requireOwnTenant(engine.tenant)
   const checkUnlessOwnRun = (address: Address) =>

@@ -5,7 +5,7 @@
  *
  * Each source is a `SELECT` over the store's binary keys. `names(space)` gives it a row for each tenant `t` and each
  * name `n` in one part of the tenant's keys. `children` lists the keys under a prefix, and `once(x)` computes `x` once
- * per row, as the column `v`. The view's text is part of the stored format, so its short aliases must stay.
+ * per row, as the column `v`.
  */
 import { Code } from "../../../base/encoding/tuple/element.ts"
 import { bytesSql, ZERO } from "./decodeFunctions.ts"

@@ -12,7 +12,7 @@
  * 3. A failure aborts the whole transaction. So that the earlier messages still commit, the source at once runs a
  *    shorter batch (`batchSize.ts`), until the failing message is the first. If the application has fixed the size of
  *    a queue's batches (`consumeK`), an ordinary crash is instead recorded against its message at once, wherever that
- *    is in the batch (`isRecordedMidBatch` in `core/consumer/turn.ts`).
+ *    is in the batch (`canBlameAtOnce` in `core/consumer/turn.ts`).
  * 4. Unless the application chose the batch size with `consumeK`, a batch behaves like a sequence of single messages:
  *    no handler receives a state that violates the schema, and a queued message with ordinary actions (side effects
  *    that run right after the commit) ends the batch.

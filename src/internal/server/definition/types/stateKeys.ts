@@ -1,8 +1,8 @@
 /**
- * The types that make a misspelt property of a state a compile error, as in `DgenServer.noReply({ ...state, cuont: 1
- * })`. TypeScript would accept that, because it checks for excess properties only in an object literal with a declared
- * type. These types compare the names of the top-level properties instead. Where they cannot know the names, they use
- * `any`, which accepts every name.
+ * The types that make a misspelt property of a state a compile error, as in
+ * `DgenServer.noReply({ ...state, cuont: 1 })`. TypeScript would accept that, because it checks for excess properties
+ * only in an object literal with a declared type. These types compare the names of the top-level properties instead.
+ * Where they cannot know the names, they use `any`, which accepts every name.
  *
  * `0 extends 1 & T` tests whether `T` is `any`, and `T extends unknown` examines each member of a union separately.
  */

@@ -58,7 +58,7 @@ export const setTimer = Effect.fnUntracedEager(function*(
   const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = spec.id ?? identity
   const isOwnHandler = areCurrentKeys(tx, keys)
-  // Only the server's own handler knows whether the agenda is likely to be split, and can otherwise skip these rows.
+  // A packed agenda needs none of the other rows, but only the server's own handler knows which form is likely.
   if (!isOwnHandler || keys.wasSplit) {
     const idKeys = spec.id === undefined ? [] : [TimerIds.of(keys).pack([id])]
     yield* tx.prefetch(() => [keys.agenda, keys.backoff, TimerCount.prefixOf(keys), ...idKeys])
