@@ -4,8 +4,9 @@
  *
  * There can be too many keys to read them all. For each _level_ (one priority within a _lane_, such as new or retried
  * jobs), the store therefore has a _marker_ for each key that may have due jobs there. Claims walk these markers in a
- * circle (`KeyRing`), and each continues where the last has stopped. A claim reads the queues of only a few keys
- * (`QueueVisit`), and then fills the slots one by one from those.
+ * circle (`KeyRing`), and each continues where the last has ended. A claim _visits_ only a few keys: it reads their due
+ * jobs, running counts and limits (`QueueVisit`). A visited queue at its place in a ring is a `Stop`. The claim then
+ * fills the slots one by one from these stops.
  *
  * Owner: the claim, which discards the selection when its transaction ends.
  *
@@ -56,7 +57,6 @@ export interface Choice {
 interface Proposal extends Level {
   readonly scheduledAt: number
   readonly ring: KeyRing | undefined
-  /** A stop is a queue at its place in the ring. */
   readonly stops: ReadonlyArray<Stop>
 }
 
@@ -160,7 +160,10 @@ export class Selection {
 
   // --- choosing ---
 
-  /** Returns whether a queue can start a job for a level. Its first job may have a higher priority than the marker. */
+  /**
+   * Returns whether a queue has a job for a level, and its key's limits leave `room` to start it. Its first job may
+   * have a higher priority than the marker.
+   */
   #canStartJob({ marker, visit }: Stop, { lane, priority }: Level): boolean {
     const head = visit.cursor.head(lane)
     if (head === undefined || visit.room(lane) === 0) return false
@@ -260,11 +263,12 @@ export class Selection {
     const visits = this.#unreadVisits
     this.#unreadVisits = []
     const jobsPerQueue = Math.ceil(wanted / visits.length)
-    const needsCount = !this.#hasUnkeyedCount && visits.length > 0 &&
+    // The running count of the jobs without a key matters only if they compete with keys (invariant 2).
+    const needsUnkeyedCount = !this.#hasUnkeyedCount && visits.length > 0 &&
       LANES.some((lane) => this.#unkeyed.cursor.head(lane))
-    this.#hasUnkeyedCount ||= needsCount
+    this.#hasUnkeyedCount ||= needsUnkeyedCount
     yield* allReads([
-      needsCount ? this.#unkeyed.readUnkeyedCount() : Effect.void,
+      needsUnkeyedCount ? this.#unkeyed.readUnkeyedCount() : Effect.void,
       ...visits.flatMap((visit) => [visit.readKey(this.#rules.hasKeyLimits), this.#rules.open(visit, jobsPerQueue)])
     ])
   }

@@ -1,9 +1,11 @@
 /**
- * Small copies of a handler's errors, which stand in for them when a retry schedule is replayed (`retry.ts`). A snapshot has what
- * a schedule usually tests: the class, the tag, the message, and fields such as a status or a delay.
+ * Makes small, storable copies of a handler's errors. The state of a job's retry `Schedule` cannot be stored, so a
+ * process rebuilds it by giving the schedule the job's earlier errors again (`retry.ts`). Without these snapshots, a
+ * schedule that tests its errors, as for the status 429, would not reach the same state. A snapshot has what a schedule
+ * usually tests: the class, the tag, the message, and fields such as a status or a delay.
  *
- * An SDK's error can contain its request, with credentials. A snapshot therefore has strings only where the log has them: in the
- * fields of the error itself and of its causes.
+ * An SDK's error can contain its request, with credentials. A snapshot therefore has strings only where the log has
+ * them: in the fields of the error itself and of its causes.
  */
 import * as Duration from "effect/Duration"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"

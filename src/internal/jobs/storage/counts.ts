@@ -1,7 +1,8 @@
 /**
  * Counts the jobs in a state without reading them, for `counts` and for the limits of a claim. Each change of state
  * adds to a counter with the key `[group, from, to]`, so the count is what has entered the state minus what has left
- * it. The reads are snapshot reads, because every worker changes these counters.
+ * it. The group `"run"` has the changes into and out of `running`, so that a claim need not read the others.
+ * The reads are snapshot reads, because every worker changes these counters.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"

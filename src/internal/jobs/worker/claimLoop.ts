@@ -232,18 +232,20 @@ export class ClaimLoop {
     this.#lastScan = undefined
     // There are groups only after recent conflicts (invariant 2).
     const groups = this.#completions.split(completions)
-    const unwritten = groups.length === 0 ? completions : yield* this.#writeGroups(completions, groups)
-    const exit = yield* Effect.exit(this.#transact(unwritten, emptiedRecords, request, groups.length === 0))
+    const toCommit = groups.length === 0 ? completions : yield* this.#writeGroups(completions, groups)
+    const exit = yield* Effect.exit(this.#transact(toCommit, emptiedRecords, request, groups.length === 0))
     this.#isDrained = false
     if (Exit.isFailure(exit)) {
-      const dropped = this.#completions.recordFailure(unwritten, exit.cause)
+      const dropped = this.#completions.recordFailure(toCommit, exit.cause)
+      // A completion that keeps failing on its own is given up, and its lease is left to expire.
       if (dropped !== undefined) this.#settle([dropped], [dropped])
       if (isolator) yield* isolator.endScan([])
       return yield* Effect.failCause(exit.cause)
     }
 
+    // The completions have conflicted, and the next iteration writes them in groups.
     if (exit.value === undefined) {
-      for (const completion of unwritten) this.#completions.add(completion)
+      for (const completion of toCommit) this.#completions.add(completion)
       if (isolator) yield* isolator.endScan([])
       return "busy"
     }
@@ -251,7 +253,7 @@ export class ClaimLoop {
     const { claim, unrecorded, startMillis } = exit.value
     const millis = this.#now - startMillis
     this.#adapt({ completed: completions.length, requested: request?.limit ?? 0, claim, millis })
-    this.#settle(unwritten, unrecorded)
+    this.#settle(toCommit, unrecorded)
     this.leases.forget(emptiedRecords)
     if (isolator) yield* isolator.endScan(claim?.jobs.map(({ job }) => job) ?? [])
     if (claim === undefined) return "busy"
@@ -301,6 +303,8 @@ export class ClaimLoop {
    * - If another process has won the claim, and it is not worth retrying, it is left out and the worker backs off.
    * - If the completions are the likely cause, the claim is left to the next iteration. With `maySplit`, a batch that
    *   is better written in groups is not repeated, and the result is `undefined`.
+   *
+   * The result's `unrecorded` has the completions that were skipped, because their jobs had lost their leases.
    */
   #transact(
     completions: ReadonlyArray<Completion>,
@@ -352,7 +356,7 @@ export class ClaimLoop {
     this.#isDrained = wasScanComplete && !claim.isPaused && !this.#isHoldingBack
   }
 
-  /** Ends the leases of these jobs, and tells each whether its outcome was stored. A lost lease prevents that. */
+  /** Stops renewing these jobs' leases, and tells each job whether its outcome was stored. */
   #settle(completions: ReadonlyArray<Completion>, unrecorded: ReadonlyArray<Completion>): void {
     for (const completion of completions) {
       this.remove(completion.leased)

@@ -5,12 +5,14 @@
  * transformation, but its encoder is a passthrough, so it can be ignored for writing. Reads decode the whole state and
  * apply the default then.
  *
- * Such a schema is a chain of containers joined by passthrough links. Writes use a single container `C` from the chain
- * instead. Every container before `C` must equal `toType(C)`, and every container after `C` must equal `toEncoded(C)`.
+ * Effect represents the default as a chain of schemas, from the decoded to the encoded side, such as
+ * `[list, toEncoded(list)]`. This file finds the application's own `list` in that chain: the schemas before it must be
+ * its decoded form, and those after it its encoded form. Only then does `list` alone encode as the whole chain does.
  */
 import * as SchemaAST from "effect/SchemaAST"
 import { declarationId, HASH_MAP_SCHEMA_ID } from "../../base/platform/effectInternals.ts"
 
+/** The schema of a list, a struct or record, or a `HashMap`. */
 type Container = SchemaAST.Arrays | SchemaAST.Objects | SchemaAST.Declaration
 
 /** Returns whether a schema was created by `Schema.HashMap`. */
@@ -33,11 +35,11 @@ export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
     if (next.checks?.some((check) => !ast.checks?.includes(check))) return ast
     chain.push(next)
   }
-  const containerIndex = chain.findIndex((part, index) =>
+  const originalIndex = chain.findIndex((part, index) =>
     chain.every((other, i) => i === index || allChildrenRelate(other, part, i < index ? isTypeOf : isEncodedOf))
   )
-  if (containerIndex === -1) return ast
-  return containerIndex === 0 ? chain[0]! : withoutEncoding(chain[containerIndex]!, ast.checks)
+  if (originalIndex === -1) return ast
+  return originalIndex === 0 ? chain[0]! : withoutEncoding(chain[originalIndex]!, ast.checks)
 }
 
 /** Returns a copy of a container without its encoding links. */

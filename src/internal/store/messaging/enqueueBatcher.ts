@@ -64,22 +64,23 @@ export interface Precheck<E> {
 }
 
 /** One enqueue: its writes, and an optional precheck that can reject it. */
-interface EnqueueRequest {
+interface CheckedWrite {
   readonly write: (tx: Attempt) => void
   readonly precheck: Precheck<Rejection> | undefined
 }
 
-interface Waiter extends EnqueueRequest, Enqueue {
+interface Waiter extends CheckedWrite, Enqueue {
   /**
-   * Frees the memory that `waitingRequests.ts` has counted. Only an enqueue of the kind `request` has it: a new cast or
-   * event of the application, which an overload can reject. One from running work, such as a job, is `accepted`.
+   * Stops counting this enqueue against the memory limit for waiting work (`waitingRequests.ts`). Only the `kind`
+   * `"request"` is counted: a new cast or event of the application, which an overload can reject. The other kinds are
+   * `"call"`, and `"accepted"` for a cast or an event from running work, such as a job.
    */
   readonly endWait: EndWait | undefined
   readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
 
-/** The rejected requests of one transaction, with their errors. */
-type Rejections = ReadonlyMap<EnqueueRequest, Rejection>
+/** The rejected enqueues of one transaction, with their errors. */
+type Rejections = ReadonlyMap<CheckedWrite, Rejection>
 
 const NO_REJECTIONS: Rejections = new Map()
 
@@ -116,21 +117,21 @@ export class EnqueueBatcher {
    */
   enqueue<E extends Rejection = never>(
     bytes: number,
-    write: EnqueueRequest["write"],
+    write: CheckedWrite["write"],
     precheck?: Precheck<E>,
     server?: string
   ): Effect.Effect<void, BackendError | E> {
     return withFinalizer((setFinalizer, fiber): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closedError(this.#target))
-      const request: EnqueueRequest = { write, precheck }
+      const enqueue: CheckedWrite = { write, precheck }
       if (this.#busy || this.#isConcurrent) {
-        return this.#wait(fiber, request, bytes, server) as Effect.Effect<void, BackendError | E>
+        return this.#wait(fiber, enqueue, bytes, server) as Effect.Effect<void, BackendError | E>
       }
       this.#busy = true
       setFinalizer(() => {
         this.#startNextBatch()
       })
-      const result = Effect.flatMap(this.#commit([request]), (rejections) => resultFor(rejections, request))
+      const result = Effect.flatMap(this.#commit([enqueue]), (rejections) => resultFor(rejections, enqueue))
       return result as Effect.Effect<void, BackendError | E>
     })
   }
@@ -152,22 +153,22 @@ export class EnqueueBatcher {
    */
   #wait(
     fiber: Fiber.Fiber<unknown, unknown>,
-    request: EnqueueRequest,
+    enqueue: CheckedWrite,
     bytes: number,
     server: string | undefined
   ): Effect.Effect<void, BackendError | Rejection> {
     return Effect.callback((resume) => {
       if (this.#closed) return resume(Effect.fail(closedError(this.#target)))
       const kind = server === undefined ? "call" : isNewRequest(fiber) ? "request" : "accepted"
-      const requests = kind === "request" ? this.#target.waitingRequests : undefined
-      const endWait = requests?.begin(fiber.context, DATA_COPIES * bytes)
-      if (requests !== undefined && endWait === undefined) return resume(Effect.fail(requests.rejection))
+      const waitingRequests = kind === "request" ? this.#target.waitingRequests : undefined
+      const endWait = waitingRequests?.begin(fiber.context, DATA_COPIES * bytes)
+      if (waitingRequests !== undefined && endWait === undefined) return resume(Effect.fail(waitingRequests.rejection))
       let result: Exit.Exit<void, BackendError | Rejection> | undefined
       const startMillis = monotonicMillis(this.#clock)
       let onDone: (() => void) | undefined
       const waiter: Waiter = {
-        write: request.write,
-        precheck: request.precheck,
+        write: enqueue.write,
+        precheck: enqueue.precheck,
         bytes,
         kind,
         server,
@@ -199,13 +200,13 @@ export class EnqueueBatcher {
     })
   }
 
-  #commit(requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections, BackendError> {
+  #commit(enqueues: ReadonlyArray<CheckedWrite>): Effect.Effect<Rejections, BackendError> {
     const body = withAttempt((tx) => {
       // The commit of an attempt continues if the caller is interrupted.
       this.#inFlight.enter()
       tx.onEnd.push(() => this.#inFlight.leave())
       return Effect.flatMapEager(
-        writeAll(tx, requests),
+        writeAll(tx, enqueues),
         (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : abortBody(tx)
       )
     })
@@ -226,6 +227,7 @@ export class EnqueueBatcher {
     for (const { endWait } of batch) endWait?.("started")
     this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
       const slowness = (monotonicMillis(this.#clock) - startMillis) / SLOW_MILLIS
+      // The limit adapts in small steps, so it takes one for each enqueue of the batch.
       for (let count = batch.length; count > 0; count--) this.#batchSize.adapt(slowness, batch.length, demand)
       this.#batchSize.used = 0
       // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.
@@ -258,34 +260,34 @@ export class EnqueueBatcher {
   }
 }
 
-/** Writes the requests in order, skipping those whose precheck fails. */
-const writeAll = (tx: Attempt, requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections> => {
-  if (requests.some(({ precheck }) => precheck !== undefined)) return writeChecked(tx, requests)
-  for (const { write } of requests) write(tx)
+/** Writes the enqueues in order, skipping those whose precheck fails. */
+const writeAll = (tx: Attempt, enqueues: ReadonlyArray<CheckedWrite>): Effect.Effect<Rejections> => {
+  if (enqueues.some(({ precheck }) => precheck !== undefined)) return writeChecked(tx, enqueues)
+  for (const { write } of enqueues) write(tx)
   return Effect.succeed(NO_REJECTIONS)
 }
 
-const writeChecked = Effect.fnUntraced(function*(tx: Attempt, requests: ReadonlyArray<EnqueueRequest>) {
-  const rejections = new Map<EnqueueRequest, Rejection>()
-  yield* tx.prefetch(() => requests.length === 1 ? [] : requests.flatMap(({ precheck }) => precheck?.keys ?? []))
-  for (const request of requests) {
-    const checked = request.precheck && (yield* Effect.result(request.precheck.run(tx)))
-    if (checked?._tag === "Failure") rejections.set(request, checked.failure)
-    else request.write(tx)
+const writeChecked = Effect.fnUntraced(function*(tx: Attempt, enqueues: ReadonlyArray<CheckedWrite>) {
+  const rejections = new Map<CheckedWrite, Rejection>()
+  yield* tx.prefetch(() => enqueues.length === 1 ? [] : enqueues.flatMap(({ precheck }) => precheck?.keys ?? []))
+  for (const enqueue of enqueues) {
+    const checked = enqueue.precheck && (yield* Effect.result(enqueue.precheck.run(tx)))
+    if (checked?._tag === "Failure") rejections.set(enqueue, checked.failure)
+    else enqueue.write(tx)
   }
   return rejections
 })
 
-/** Returns the result of one request in a committed transaction. */
-const resultFor = (rejections: Rejections, request: EnqueueRequest): Exit.Exit<void, Rejection> => {
-  const rejection = rejections.get(request)
+/** Returns the result of one enqueue in a committed transaction. */
+const resultFor = (rejections: Rejections, enqueue: CheckedWrite): Exit.Exit<void, Rejection> => {
+  const rejection = rejections.get(enqueue)
   return rejection === undefined ? Exit.void : Exit.fail(rejection)
 }
 
 const closedError = ({ recovery }: TransactionTarget): BackendError =>
   recovery?.finalError ?? backendError("Closed", "the tenant layer's scope is closed")
 
-/** Returns whether a failure comes from the store and not from an individual request. */
+/** Returns whether a failure comes from the store and not from an individual enqueue. */
 const failsWholeBatch = (exit: Exit.Failure<unknown, BackendError>): boolean =>
   exit.cause.reasons.some((reason) =>
     reason._tag === "Fail" && (reason.error.isRetryable || reason.error.isMaybeCommitted)

@@ -31,8 +31,11 @@ export const digestingFibers = new WeakSet<object>()
  */
 type State = "running" | "event" | "fiber" | "semaphore" | "shared" | "async"
 
-/** `Workflow.suspend` is a callback that interrupts its own fiber. */
-const isHarmless = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+/**
+ * Whether a fiber's wait for a promise or a callback is no misplaced side effect of the application. An interrupted
+ * fiber is excused because `Workflow.suspend` is a callback that interrupts its own fiber.
+ */
+const isExcusedWait = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
   digestingFibers.delete(fiber) || fiber.getRef(IsRepeatable) === true || isBeingInterrupted(fiber)
 
 export class FiberStates implements Supervisor {
@@ -75,7 +78,7 @@ export class FiberStates implements Supervisor {
   }
 
   onBlock(fiber: Fiber.Fiber<unknown, unknown>, on: object | undefined): void {
-    if (on === undefined && !isHarmless(fiber)) this.hasAwaitedPromise = true
+    if (on === undefined && !isExcusedWait(fiber)) this.hasAwaitedPromise = true
     this.#set(fiber, this.#classify(on))
   }
 
@@ -83,6 +86,7 @@ export class FiberStates implements Supervisor {
     this.#set(fiber, undefined)
   }
 
+  /** `on` is `undefined` for a promise or a callback, a `Set` of fibers for a race, and an array for `joinAll`. */
   #classify(on: object | undefined): State {
     if (on === EVENT) return "event"
     if (on === undefined || Pool.isPool(on)) return "async"

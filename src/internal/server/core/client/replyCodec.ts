@@ -41,7 +41,10 @@ const MAX_REPLY_BYTES = 5_000_000
 /** Encodes a reply that fails the call with `HandlerCrashed`. */
 export const crashed = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause)])
 
-/** Like `crashed`, for an out-of-band message whose only attempt has crashed. That crash has been reported. */
+/**
+ * Like `crashed`, for an out-of-band message, which is lost because its only attempt has crashed. The third element,
+ * the number of attempts, tells the caller that the library has already reported the crash.
+ */
 export const lost = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause), 1])
 
 /** Encodes a reply that fails the call with `ServerStopped`. */
@@ -147,6 +150,7 @@ const toLibraryError = (call: Record<"server" | "tuid" | "tag", string>, kind: u
   switch (kind) {
     case CRASHED: {
       const error = new HandlerCrashed({ ...call, cause: value })
+      // Only `lost` sends `attempts`. Effect's HTTP and RPC servers must not report that crash a second time.
       return attempts === undefined ? error : markReported(error)
     }
     case STOPPED:

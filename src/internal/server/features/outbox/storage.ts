@@ -1,18 +1,18 @@
 /**
  * The transactional outbox: the durable actions of each server, in order. They commit with the handler's state, so a
- * crash cannot lose one. The first action, the head, is stored as a job, and the other actions are stored as rows
- * (`layout.ts`).
+ * crash cannot lose one. Only the first action, the _head_, is a job, and `Heads` names it. The others wait as rows of
+ * `WaitingActions`, and `NextSequences` has the sequence number for the next such row.
  *
  * 1. At most one action per server is an active job: the head. Actions therefore run one at a time in order of sequence
  *    number, which is the commit order of the transactions that requested them.
  * 2. When the head's job finishes, becomes dead or is removed, the same transaction turns the first row into a job, or
- *    deletes the "head" and "next" keys if there is no row. It reads only up to that row, so it does not conflict with
- *    appends behind the row.
- * 3. A transaction that appends actions reads the "next" key with a read conflict. If the key is absent, the first
- *    action becomes a job immediately.
+ *    deletes the server's keys in `Heads` and `NextSequences` if there is no row. It reads only up to that row, so it
+ *    does not conflict with appends behind the row.
+ * 3. A transaction that appends actions reads `NextSequences` with a read conflict. If that has no number, the outbox
+ *    is empty, and the first action becomes a job immediately.
  * 4. The outbox is stored outside the server's prefix, so it survives when the server terminates or is killed.
  * 5. A row that cannot be decoded becomes a job with the tag "", which no action can have. No worker claims that job,
- *    so the janitor eventually marks it dead (`janitor.ts`) and the actions behind it proceed.
+ *    so a background loop (`janitor.ts`) eventually marks it dead and the actions behind it proceed.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

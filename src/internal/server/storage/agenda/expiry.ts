@@ -6,11 +6,11 @@
  *
  * A background loop (a sweeper) finds them in the definition's expiry index, which is divided into shards, and ordered
  * by time. Each record has its own entry, so deleting it touches no other row of its server. All markers of a server
- * share one entry, its _expiry alarm_. A call whose reply is deferred sets that alarm. For the markers of other calls,
- * a slow scan of the started servers sets it.
+ * share one entry, its _expiry alarm_. A call whose reply is deferred sets that alarm. Other calls do not, because
+ * handling them clears their markers. In case a marker stays anyway, a slow scan of the started servers sets the alarm.
  *
- * Owner: each host runs a sweeper for its shards. A tenant layer runs one for all shards, and the scan, from the first
- * start of one of the definition's servers.
+ * Owner: each host runs a sweeper for its shards. Started servers have no host, so a tenant layer that has started one
+ * runs the scan, and a sweeper for all shards.
  *
  * 1. The index is read without a read conflict, and each entry is cleared by its key, so new entries cause no conflict
  *    and are never lost. The record or the expiry alarm is read with one, so only one of several processes handles it.
@@ -172,7 +172,7 @@ const readDue = Effect.fnUntraced(function*(
   return { due, nextMillis: Math.min(...left) }
 })
 
-/** Handles the earliest due entries. `dueMillis` is the time at which the index should be read again. */
+/** Handles the earliest due entries. Returns the number of deleted records (`keyCount`), and when to read again. */
 const sweep = Effect.fnUntraced(function*(
   tx: Attempt,
   definition: Definition,
