@@ -20,8 +20,8 @@
  *    expired moves to the lane of suspects. Any other ends the scan of its lane.
  * 4. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
  * 5. A scan that claims fewer jobs than it may has held every key that it found at a limit, so the end of a running job
- *    wakes the workers. A full scan does not hold the keys from which it took jobs, because they often have room again
- *    at the next visit.
+ *    wakes the workers. A scan that has taken all that it may does not hold the keys from which it took jobs, because
+ *    they often have room again at the next visit.
  */
 import * as Effect from "effect/Effect"
 import type * as Random from "effect/Random"
@@ -195,6 +195,7 @@ export class Scan {
   /** Claims up to `limit` jobs. */
   *run(limit: number): Effect.fn.Return<ReadonlyArray<ClaimedJob>> {
     const { jobScope, request, typeLog, unkeyed } = this.#setup
+    // This counter grows if the scan itself queues a job.
     const { addedEntries } = deferredWrites(jobScope.tx)
     yield* this.#startAtRandomBatch(unkeyed, limit)
     while (!this.#isFull(limit)) {
@@ -349,6 +350,7 @@ export class Scan {
     // adds could keep the claim from ever committing. Nor does a scan that has itself queued a job: the cursors do not
     // show that job, so its queue only seems empty.
     const mayRemove = attempt.conflicts === 0 && !hasQueuedJobs
+    // A scan that has claimed jobs risks fewer removals. Their number, `claims.removals`, falls after conflicts.
     const maxRemovals = this.#claimed.length === 0 ? Infinity : Math.floor(runtime.claims.removals)
     attempt.removals = mayRemove ? Math.min(exhausted.length, maxRemovals) : 0
     for (const { marker, visit } of exhausted.slice(0, attempt.removals)) visit.removeMarker(marker)
@@ -361,6 +363,7 @@ export class Scan {
     yield* tx.prefetch(() => blocked.map(({ visit }) => Holds.of(keys).pack([visit.concurrencyKey!])))
     for (const { marker, visit } of blocked) this.nextDueAt = Math.min(this.nextDueAt, yield* visit.hold(marker))
 
+    // The selection `isCutShort` if it has stopped at its limit of visited keys, so others may still have due jobs.
     const hasProgressed = attempt.removals + blocked.length + this.#claimed.length > 0 || attempt.conflicts > 0
     if (hasQueuedJobs || (this.#selection.isCutShort && hasProgressed)) this.hasMore = true
     else if (this.#selection.isCutShort || attempt.removals < exhausted.length) {

@@ -1,17 +1,22 @@
 /**
- * Finds the writes that overlap each of several range reads. `transactWith` sends its reads in one SQL statement, which
- * returns one list of the writes that are not yet applied to the stored rows. Each read must see those in its own range
- * (`callReader.ts`).
+ * Finds the writes that overlap each of several range reads, without comparing every write with every read.
+ *
+ * `transactWith` runs inside the application's own SQL transaction. Its writes are first stored in a list, and reach
+ * the store's rows only after the COMMIT. A read would miss them, so the statement that runs several reads also returns
+ * one list of such writes. Each read must then apply those in its own range (`callReader.ts`).
  */
 import type { KeyRange } from "../../../Backend.ts"
 import { countBefore } from "../../base/collections/binarySearch.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { EncodedMutation } from "./userCall.ts"
 
-/** Returns the bounds of the keys that a mutation can write, in hexadecimal, which sorts like the bytes. */
-const writtenRange = ([op, key, value, stamp]: EncodedMutation): readonly [begin: string, end: string] => {
+/**
+ * Returns the range of the keys that a mutation can write, in hexadecimal, which sorts like the bytes. Appending `00`
+ * gives the next possible key. Of a versionstamped key, only the bytes before `stampOffset` are known.
+ */
+const writtenRange = ([op, key, value, stampOffset]: EncodedMutation): readonly [begin: string, end: string] => {
   if (op === "clearRange") return [key, value!]
-  return [op === "versionstampedKey" ? key.slice(0, 2 * stamp) : key, `${key}00`]
+  return [op === "versionstampedKey" ? key.slice(0, 2 * stampOffset) : key, `${key}00`]
 }
 
 /** Returns the writes to the range of each read, in their order. It compares a write only with the reads near it. */
@@ -19,20 +24,21 @@ export const overlappingWrites = (
   reads: ReadonlyArray<KeyRange>,
   writes: ReadonlyArray<EncodedMutation>
 ): ReadonlyArray<ReadonlyArray<EncodedMutation>> => {
-  const result = reads.map((): Array<EncodedMutation> => [])
-  if (writes.length === 0) return result
+  const writesByRead = reads.map((): Array<EncodedMutation> => [])
+  if (writes.length === 0) return writesByRead
   const sorted = reads.map(({ begin, end }, index) => ({ begin: Bytes.toHex(begin), end: Bytes.toHex(end), index }))
   sorted.sort((a, b) => Number(a.begin > b.begin) - Number(a.begin < b.begin))
-  let latest = ""
-  const latestEnds = sorted.map(({ end }) => {
-    if (end > latest) latest = end
-    return latest
+  // The highest end among the reads up to each index. The backward search stops once all of them end before the write.
+  let maxEnd = ""
+  const maxEnds = sorted.map(({ end }) => {
+    if (end > maxEnd) maxEnd = end
+    return maxEnd
   })
   for (const write of writes) {
     const [begin, end] = writtenRange(write)
-    for (let i = countBefore(sorted, (read) => read.begin < end) - 1; i >= 0 && latestEnds[i]! > begin; i--) {
-      if (sorted[i]!.end > begin) result[sorted[i]!.index]!.push(write)
+    for (let i = countBefore(sorted, (read) => read.begin < end) - 1; i >= 0 && maxEnds[i]! > begin; i--) {
+      if (sorted[i]!.end > begin) writesByRead[sorted[i]!.index]!.push(write)
     }
   }
-  return result
+  return writesByRead
 }

@@ -1,9 +1,12 @@
 /**
- * Checks that a token, which usually comes from a request, names the deferred that the application means to complete,
- * and that a start, a signal or an interrupt has the id of an execution.
+ * Validates the tokens and execution ids that the application passes to the engine. A token is Effect's address of one
+ * `DurableDeferred`: the workflow's name, the execution's id and the deferred's name. It usually comes from a request.
  *
- * Otherwise the holder of a token for one `DurableDeferred` could complete it through the endpoint of another. A signal
- * is stored even if its execution does not exist yet, so one with a wrong id, such as an order's number, would be lost.
+ * - A token must name the deferred that the application means to complete. Otherwise the holder of a token for one
+ *   deferred could complete it through the endpoint of another.
+ * - An id must have the form of an execution's id. It is easily confused with the execution's _key_, such as an order's
+ *   number, from which it is derived. A signal, which completes a deferred, is stored even if its execution does not
+ *   exist yet, so one with a wrong id would be lost unnoticed.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -32,7 +35,7 @@ export const rejectSignal = (option: string, problem: string) =>
 
 const invalidToken = (problem: string) => rejectSignal("token", problem)
 
-/** Fails unless the id in a token has the form of an execution's id. The error omits it, because a key can be private. */
+/** Fails unless `id`, from a token, is an execution's id. The error omits the value, which may be private. */
 export const checkExecutionId = (id: string): Effect.Effect<void, InvalidOption> =>
   EXECUTION_ID.test(id) ? Effect.void : invalidToken(`${NO_ID}, or give completeTx the workflow and its key`)
 
@@ -42,16 +45,19 @@ export const isExecutionId = (id: unknown): boolean => typeof id === "string" &&
 export const invalidId = (missed: "started" | "interrupted"): InvalidOption =>
   new InvalidOption({ option: "executionId", problem: `${NO_ID}. Nothing was ${missed}` })
 
-/** Fails unless an interrupt has an execution's id. With a key, it would miss its execution, which would then go on. */
+/** Fails unless `id` is an execution's id. An interrupt with any other value would leave the execution running. */
 export const checkInterruptedId = (id: unknown): Effect.Effect<void, InvalidOption> =>
   isExecutionId(id) ? Effect.void : Effect.fail(invalidId("interrupted"))
 
-/** Fails unless `named`, the name in a token, belongs to the deferred. */
-export const checkDeferredName = ({ name }: DurableDeferred.Any, named: string): Effect.Effect<void, InvalidOption> => {
+/** Fails unless the name in a token is the deferred's, with or without the suffix that Effect appends. */
+export const checkDeferredName = (
+  { name }: DurableDeferred.Any,
+  nameInToken: string
+): Effect.Effect<void, InvalidOption> => {
   const suffix = name.startsWith(DURABLE_QUEUE_PREFIX) ? ELEMENT_SUFFIX : ATTEMPT_SUFFIX
-  const isDerived = named.startsWith(name) && suffix.test(named.slice(name.length))
-  if (named === name || isDerived) return Effect.void
-  return invalidToken(`must name the deferred ${quote(name)}, not ${quote(named)}`)
+  const isNameWithSuffix = nameInToken.startsWith(name) && suffix.test(nameInToken.slice(name.length))
+  if (nameInToken === name || isNameWithSuffix) return Effect.void
+  return invalidToken(`must name the deferred ${quote(name)}, not ${quote(nameInToken)}`)
 }
 
 /** Parses a token of the deferred. `workflow` is the name of the workflow, if the caller knows it. */

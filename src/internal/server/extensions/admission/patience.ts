@@ -1,6 +1,7 @@
 /**
- * Learns how long callers really wait. An HTTP client that aborts, or `Effect.timeout`, interrupts a call before its
- * own timeout. The oldest waiting call is then always about to be interrupted, and admitting it would answer nobody.
+ * Learns the callers' _patience_: how long they really wait. In an overload, calls wait for admission, which rejects
+ * those that have used too much of their timeout. But an HTTP client that aborts, or `Effect.timeout`, interrupts a
+ * call sooner. The oldest waiting call is then always about to be interrupted, and admitting it would answer nobody.
  * For example, if calls have a timeout of 5 s but their clients abort after 1 s, admission treats their timeout as 1 s.
  *
  * 1. If most calls that are admitted after a wait are interrupted, their age stands in for the timeout during admission.
@@ -9,10 +10,10 @@
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 
-/** A call with a longer timeout is likely to be part of an import. */
-const IMPORT_TIMEOUT_MILLIS = 30_000
+/** A call with a longer timeout is probably bulk work, such as a data import, whose caller does wait that long. */
+const BULK_TIMEOUT_MILLIS = 30_000
 
-/** The interrupted calls must outnumber the others by this count, and for this time. */
+/** The patience is learned once interrupted calls outnumber completed ones by this count, after at least this time. */
 const MIN_EXCESS = 16
 const MIN_EVIDENCE_MILLIS = 500
 
@@ -24,9 +25,11 @@ const MIN_PATIENCE_MILLIS = 500
 
 export class Patience {
   readonly #now: () => number
+  /** The patience: the mean age at which calls were interrupted, or `Infinity` if nothing is learned. */
   #millis = Infinity
   /** The time at which the patience was learned, or a call was last rejected. */
-  #neededMillis = -Infinity
+  #lastNeededAtMillis = -Infinity
+  /** The interrupted calls since `sinceMillis`. `excess` is their `count` minus the calls that have completed. */
   #evidence: { readonly sinceMillis: number; excess: number; count: number; totalAgeMillis: number } | undefined
 
   /** `now` returns monotonic time in milliseconds. */
@@ -36,14 +39,14 @@ export class Patience {
 
   /** Returns the time for which the caller of a call with this timeout is expected to stay. */
   expectedMillis(timeoutMillis: number): number {
-    // An import must not fail because other callers leave.
-    if (timeoutMillis > IMPORT_TIMEOUT_MILLIS) return timeoutMillis
-    if (this.#millis < Infinity && this.#now() - this.#neededMillis > MEMORY_MILLIS) this.#millis = Infinity
+    // Bulk work must not fail because other callers leave.
+    if (timeoutMillis > BULK_TIMEOUT_MILLIS) return timeoutMillis
+    if (this.#millis < Infinity && this.#now() - this.#lastNeededAtMillis > MEMORY_MILLIS) this.#millis = Infinity
     return Math.min(timeoutMillis, this.#millis)
   }
 
   onRejected(): void {
-    this.#neededMillis = this.#now()
+    this.#lastNeededAtMillis = this.#now()
   }
 
   /** Runs an admitted call that has waited since `startMillis`, and records whether its caller stays. */
@@ -72,7 +75,7 @@ export class Patience {
     evidence.totalAgeMillis += nowMillis - startMillis
     if (evidence.excess < MIN_EXCESS || nowMillis - evidence.sinceMillis < MIN_EVIDENCE_MILLIS) return
     this.#millis = Math.max(MIN_PATIENCE_MILLIS, evidence.totalAgeMillis / evidence.count)
-    this.#neededMillis = nowMillis
+    this.#lastNeededAtMillis = nowMillis
     this.#evidence = undefined
   }
 }

@@ -2,18 +2,19 @@
  * Fires due timers by enqueuing their messages, inside a transaction of the process that runs the server. That is a
  * host, or the consumer loop of a server that the application has started itself.
  *
- * The timers are in the server's agenda: one row, or a row for each timer once the agenda is split. Firing also moves a
- * hosted server's alarm, the stored time at which its host next looks at it. If another transaction set a timer for
- * 12:05 while this one moved the alarm to 13:00, that timer would be late, so the two must conflict (5).
+ * A server's timers are normally _packed_ into one row, its _agenda_. If they outgrow that row, or their writers would
+ * keep conflicting on it, the agenda is _split_: each timer gets rows of its own.
+ *
+ * Firing also moves a hosted server's _alarm_, the stored time at which its host next looks at it. If another
+ * transaction set a timer for 12:05 while this one moved the alarm to 13:00, that timer would be late. So the two must
+ * conflict, which in a split agenda takes an explicit read conflict (invariant 5).
  *
  * 1. The transaction that enqueues a timer's message also deletes the timer or stores its next due time. Each firing is
  *    therefore enqueued exactly once, even if a process crashes.
  * 2. Timers fire in order of due time, and their messages go to the end of the queue. The number per transaction is
  *    bounded.
- * 3. After missed occurrences, a timer fires for the latest one or for none. A repeating timer that is due
- *    further ahead than its schedule allows was set by a skewed clock and is rescheduled. A consumer or host
- *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
- *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
+ * 3. After missed occurrences, a timer fires for the latest one or for none. A repeating timer that is due further
+ *    ahead than its schedule allows was set by a skewed clock, and is rescheduled.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message.
  * 5. In a split agenda, firing conflicts only with new timers that are due before the next alarm. Transactions that the
  *    application commits itself do not wait for the server's other writers, and can keep setting such timers. Firing
@@ -54,13 +55,16 @@ const PAGE_ROWS = 600
 /** Number of rows at the end of the timer range that are checked for clock skew. */
 const SKEW_SCAN_ROWS = 20
 
-/** Minimum time in milliseconds between two reschedulings by one consumer or host. */
+/**
+ * Minimum time between two reschedulings by one consumer or host. A process whose clock is ahead fires a rescheduled
+ * timer at once, and sets it too far ahead again. Without this limit, the two processes would do so in a busy loop.
+ */
 const RESCHEDULE_INTERVAL_MILLIS = 60_000
 
 /** Number of conflicts after which firing no longer depends on new timers. */
 const MAX_CONFLICTS = 3
 
-/** State that a consumer or host retains between calls of `fireDueTimers`. */
+/** When a consumer or host has last rescheduled a skewed timer. It keeps this between calls of `fireDueTimers`. */
 interface RescheduleState {
   rescheduledMillis: number
 }
@@ -96,13 +100,13 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   const dueMillis = wasRescheduled || nextDueMillis === undefined
     ? yield* readFirstDue(tx, keys)
     : nextDueMillis
-  const keepsConflicting = agenda.isSplit && processedCount > 0 && (tx.history?.conflicts ?? 0) >= MAX_CONFLICTS
+  const hasTooManyConflicts = agenda.isSplit && processedCount > 0 && (tx.history?.conflicts ?? 0) >= MAX_CONFLICTS
   // Conflict with a transaction that sets an earlier timer than the one for which the alarm is set below (5).
-  if (agenda.isSplit && !keepsConflicting) {
+  if (agenda.isSplit && !hasTooManyConflicts) {
     tx.addReadConflict(Timers.of(keys).bounds(Number.isFinite(dueMillis) ? { before: [dueMillis] } : {}))
     if (processedCount > 0 && dueMillis === Infinity) TimerCount.of(keys).clear(tx, [])
   }
-  const nextMillis = Math.min(dueMillis, keepsConflicting ? tx.timeMillis : Infinity)
+  const nextMillis = Math.min(dueMillis, hasTooManyConflicts ? tx.timeMillis : Infinity)
   if (server.definition.hosted) agenda.setAlarm(nextMillis)
   if (nextMillis === Infinity) yield* agenda.packIfUnused()
   for (const warning of warnings) yield* logWarning(`${server.name}: ${warning}`)
