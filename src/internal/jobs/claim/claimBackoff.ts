@@ -1,7 +1,7 @@
 /**
- * Delays the claims of a worker that loses its jobs to other processes, and likewise the iterations of a schedule.
- * Workers that claim at the same time read the same jobs, and all but one waste their transactions. While the losers
- * wait, the winner claims the jobs in larger batches.
+ * Workers that claim at the same time read the same jobs, and all but one waste their transactions. This module delays
+ * the next claims of the losers, and the winner meanwhile claims the jobs in larger batches. Processes that race to add
+ * the next job of a cron schedule use it in the same way.
  *
  * Owner: one instance per worker or schedule.
  *
@@ -34,10 +34,9 @@ export class ClaimBackoff {
   readonly #phaseMillis: number
   #delayMillis = 0
   /** The monotonic time at which the current delay ends, if one has started. */
-  #untilMillis: number | undefined
-  /** The end of the latest delay that was waited for. */
-  #waitedMillis = -Infinity
-  #remoteClaims = Infinity
+  #delayEndMillis: number | undefined
+  #lastDelayEndMillis = -Infinity
+  #lastRemoteClaimCount = Infinity
 
   constructor({ backend }: TenantRuntime) {
     this.#phaseMillis = Bytes.hash(Bytes.toLatin1(backend.processId)) % STANDBY_RESOLUTION_MILLIS
@@ -51,10 +50,10 @@ export class ClaimBackoff {
   remainingMillis(nowMillis: number): number {
     const resolution = this.isStandby ? STANDBY_RESOLUTION_MILLIS : EXACT_RESOLUTION
     // A standby skips every other wake-up time, so a stream of jobs costs it a read every 400 ms.
-    const earliestMillis = this.isStandby ? this.#waitedMillis + 2 * resolution : -Infinity
+    const earliestMillis = this.isStandby ? this.#lastDelayEndMillis + 2 * resolution : -Infinity
     const endMillis = Math.max(Math.floor(nowMillis + this.#delayMillis), earliestMillis)
-    this.#untilMillis ??= endMillis - (endMillis + this.#phaseMillis) % resolution
-    return this.#untilMillis - nowMillis
+    this.#delayEndMillis ??= endMillis - (endMillis + this.#phaseMillis) % resolution
+    return this.#delayEndMillis - nowMillis
   }
 
   /** Waits until the next claim may start. */
@@ -63,9 +62,9 @@ export class ClaimBackoff {
       const clock = fiber.getRef(Clock.Clock)
       const millis = this.remainingMillis(monotonicMillis(clock))
       const end = () => {
-        this.#waitedMillis = this.#untilMillis ?? -Infinity
-        // A timer can fire slightly early.
-        this.#untilMillis = -Infinity
+        this.#lastDelayEndMillis = this.#delayEndMillis ?? -Infinity
+        // A timer can fire slightly early, and `remainingMillis` must still report that the delay is over.
+        this.#delayEndMillis = -Infinity
         resume(Effect.void)
       }
       return millis <= 0 ? end() : Effect.sync(setSharedTimeout(clock, fiber.context, millis, EXACT_RESOLUTION, end))
@@ -75,7 +74,7 @@ export class ClaimBackoff {
   /** Records a lost transaction that took `millis`, and multiplies the delay by `factor`. */
   recordLoss(millis: number, factor: number): void {
     this.#delayMillis = Math.min(MAX_DELAY_MILLIS, factor * Math.max(this.#delayMillis, millis))
-    this.#untilMillis = undefined
+    this.#delayEndMillis = undefined
   }
 
   /**
@@ -83,13 +82,13 @@ export class ClaimBackoff {
    * `millis`. If it has grown, another process was quicker, which counts as a loss.
    */
   recordRemoteClaims(count: number, millis: number): void {
-    if (count > this.#remoteClaims) this.recordLoss(millis, IDLE_LOSS_FACTOR)
-    this.#remoteClaims = count
+    if (count > this.#lastRemoteClaimCount) this.recordLoss(millis, IDLE_LOSS_FACTOR)
+    this.#lastRemoteClaimCount = count
   }
 
-  /** Records a committed scan of the queue. */
+  /** Records a committed search for due jobs. The next delay starts anew, and is 0 if the search has claimed any. */
   recordScan(claimedCount: number): void {
     if (claimedCount > 0) this.#delayMillis = 0
-    this.#untilMillis = undefined
+    this.#delayEndMillis = undefined
   }
 }

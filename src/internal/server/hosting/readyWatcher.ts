@@ -5,7 +5,8 @@
  * notifies the host: in memory if that is in the same process, and otherwise through a log
  * (`queue/notificationLog.ts`). There is one log for each _shard_, a group of servers by the hash of the tuid, and the
  * log `all` is read by every host. The watcher follows the logs of its host's shards, and scans the index whenever it
- * may have missed a notification. It offers the host each ready server for which the placement prefers that host.
+ * may have missed a notification. It offers the host each ready server that is assigned to it: the _placement_ gives
+ * each server one _preferred_ host among the live ones.
  *
  * Suppose that a sender notifies its own process's host, which closes before it runs the server. No log has an entry,
  * so the message would wait for another host's poll. The closing host therefore _hands over_: it asks all hosts to scan
@@ -57,7 +58,7 @@ const PAGE_ROWS = 256
 /** Maximum number of entries that one transaction reads from all logs together. */
 const MAX_ENTRIES_PER_READ = 1_024
 
-const SCAN_INTERVAL_MILLIS = 60_000
+const POLL_INTERVAL_MILLIS = 60_000
 
 /** Minimum age of a log entry when it is deleted. A host that has fallen further behind must scan. */
 const LOG_RETENTION_MILLIS = 5_000
@@ -91,6 +92,7 @@ export interface ReadyWatcherHost {
 /** The result of one read of a log. */
 interface Page {
   readonly reader: LogReader
+  /** `undefined` if the reader's position in the log has become invalid. */
   readonly rows: ReadonlyArray<KeyValue> | undefined
   readonly limit: number
 }
@@ -181,29 +183,29 @@ export class ReadyWatcher {
   /** Starts the watcher's loops, which end with the scope. */
   get start(): Effect.Effect<void, never, Scope.Scope> {
     const { indexes, tenant } = this.#host
-    const gate = new PollGate(tenant)
+    const pollGate = new PollGate(tenant)
     const loop = <E>(name: string, step: Effect.Effect<unknown, E>, workClass?: SharedClass) =>
       backgroundLoop({ component: "hosts", name: `${indexes.name}: ${name}`, workClass }, step)
     const write = (run: (tx: Attempt) => void) => runTransaction(tenant, (tx) => Effect.sync(() => run(tx)))
     const handOver = write((tx) => requestScan(tx, indexes))
     const trim = Effect.suspend(() => {
-      const ends = [...this.#untrimmed]
+      const lastReadKeys = [...this.#untrimmed]
       const clear = write((tx) => {
-        for (const [reader, last] of ends) {
+        for (const [reader, last] of lastReadKeys) {
           // After `restart`, the remembered keys can be invalid, and `#untrimmed` no longer has them.
           if (this.#untrimmed.has(reader)) reader.trim(tx, last)
         }
       })
       return Effect.map(Effect.delay(clear, LOG_RETENTION_MILLIS), () => {
-        for (const [reader, last] of ends) {
+        for (const [reader, last] of lastReadKeys) {
           if (this.#untrimmed.get(reader) === last) this.#untrimmed.delete(reader)
         }
       })
     })
     const scheduleScan = Effect.map(
-      sleepBeforePoll(SCAN_INTERVAL_MILLIS),
+      sleepBeforePoll(POLL_INTERVAL_MILLIS),
       () => {
-        if (gate.tryPoll(SCAN_INTERVAL_MILLIS)) this.#needsScan.openUnsafe()
+        if (pollGate.tryPoll(POLL_INTERVAL_MILLIS)) this.#needsScan.openUnsafe()
       }
     )
     const loops = [

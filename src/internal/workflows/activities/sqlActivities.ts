@@ -14,8 +14,8 @@
  *    unknown, a transaction of the store finds the step or writes the fence, after which that COMMIT can no longer
  *    succeed.
  * 3. From just before the COMMIT until its result is known, the workflow's function receives no other event, such as a
- *    timeout that would cancel the activity (the commit grant of `run/calls.ts`). The run's history therefore has every
- *    step that has committed.
+ *    timeout that would cancel the activity (`run/calls.ts`). The run's history therefore has every step that has
+ *    committed.
  * 4. The body cannot use the run. A step that it recorded would outlive a rollback of the body.
  */
 import * as Cause from "effect/Cause"
@@ -67,6 +67,7 @@ const runOnce = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
   const { call, path, blockages, run } = step
   const { history, owner: { tenant } } = run
   if (history.get(path) !== undefined) return run.calls.transact(call, path, Effect.void)
+  // The path of a new row of marks is unused, and an empty row there does not affect a replay.
   const fence = history.keyOf(history.nextMarkRow())
   const commitMillis = COMMIT_MILLIS * 2 ** Math.min(blockages, MAX_DOUBLINGS)
   let value: unknown
@@ -81,11 +82,12 @@ const runOnce = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
       }
     }
   )
-  const transactor: Transactor<StepFailure> = (runCommit) => {
-    /** Set once the COMMIT may be sent. It runs the `onCommit` hooks of `runCommit`, and returns its result. */
-    let afterCommit: Effect.Effect<Effect.Success<ReturnType<typeof runCommit>>> | undefined
-    const writeStep = withAttempt((tx) =>
-      Effect.zip(tx.get(Chunks.chunkKey(fence, 1, 1)), runCommit(tx), { concurrent: true }).pipe(
+  // Runs the activity's body, and then the run's own reads and writes, in one SQL transaction (invariant 1).
+  const transactor: Transactor<StepFailure> = (writeHistory) => {
+    /** Set once the COMMIT may be sent. It runs the `onCommit` hooks of `writeHistory`, and returns its result. */
+    let afterCommit: Effect.Effect<Effect.Success<ReturnType<typeof writeHistory>>> | undefined
+    const readFenceAndWrite = withAttempt((tx) =>
+      Effect.zip(tx.get(Chunks.chunkKey(fence, 1, 1)), writeHistory(tx), { concurrent: true }).pipe(
         // The lease is lost, or a cancelled call has committed the step. `findStepOrFence` finds out which.
         Effect.filterOrFail(() => history.get(path) === undefined),
         Effect.mapError(conflictError),
@@ -98,9 +100,10 @@ const runOnce = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
         })
       )
     )
+    // Without `afterCommit`, no COMMIT was sent, so none needs the fence.
     const checkIfCommitted = Effect.suspend(() => findStepOrFence(step, afterCommit && fence))
     const options = { tenant, sql, key: history.keyOf(path), commitMillis }
-    return runSqlTransaction(options, activityBody, () => runInUserTransaction(tenant, sql, writeStep)).pipe(
+    return runSqlTransaction(options, activityBody, () => runInUserTransaction(tenant, sql, readFenceAndWrite)).pipe(
       Effect.catch((error) =>
         Effect.map(checkIfCommitted, (exists) => exists && afterCommit ? Exit.succeed(afterCommit) : Exit.die(error))
       ),

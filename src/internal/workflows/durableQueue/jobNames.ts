@@ -22,10 +22,13 @@ export const nameToElement = (name: string): string | Uint8Array =>
 /** Returns the job type of a persisted queue. */
 export const queueJobType = (name: string): Tuple.Element => [TYPE_PREFIXES.queue, nameToElement(name)]
 
-/** Effect's name for the deferred of a `DurableQueue` element, and that of its offer: the queue's name and the element's id. */
+/**
+ * Matches the names of the two entries that a `DurableQueue` element has in a workflow's history: the offer that has
+ * enqueued it, and the deferred with its result. The groups are the queue's name and the element's id.
+ */
 const QUEUE_ELEMENT = new RegExp(`^(?:offer/)?${QUEUE_ELEMENT_PATTERN}(?:#[0-9]+)?$`, "s")
 
-/** Returns the job of the `DurableQueue` element to which the name of an entry belongs, if there is one. */
+/** Returns the job of the `DurableQueue` element to which a history entry belongs, if there is one. */
 export const toQueueJob = (name: string) => {
   const [, queue, id] = QUEUE_ELEMENT.exec(name) ?? []
   return queue === undefined ? undefined : { type: queueJobType(queue), id: nameToElement(id!) }

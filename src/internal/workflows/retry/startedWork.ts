@@ -4,7 +4,8 @@
  * Suppose that the repeated steps now compute another amount. Their start finds the old child, which still has the old
  * amount. This module finds such work, so that the operator can be warned.
  *
- * A `key` names an event of the history by its path:
+ * In a `Recorded` history, `entries` has the results by key, and `events` the order in which the workflow's function
+ * received them. A key is the text of a path:
  *
  * - `["child", workflow, id]` is the result of a child.
  * - `["deferred", name]` is the result of a queue's element.
@@ -70,14 +71,14 @@ export const listStartedLater = (
   keptCount: number | undefined
 ): ReadonlyArray<StartedWork> => {
   if (keptCount === undefined) return []
-  const { entries, events, stored } = history
+  const { entries, events, stored: allMarks } = history
   const keys = new Set([...entries.keys(), ...events.map(({ key }) => key)])
   const all = [...keys].flatMap((key) => toStartedWork(history, key) ?? [])
-  const isFrom = (key = "") => from !== undefined && key !== "" && nameOf(key) === fitToKey(from)
-  const startsOfFrom = new Set(all.flatMap(({ result, starts }) => isFrom(result) ? starts : []))
-  const fromStartIndex = stored.find(({ key }) => startsOfFrom.has(key))?.index ?? Infinity
+  const isRetriedStep = (key = "") => from !== undefined && key !== "" && nameOf(key) === fitToKey(from)
+  const startsOfRetriedStep = new Set(all.flatMap(({ result, starts }) => isRetriedStep(result) ? starts : []))
+  const retriedStartIndex = allMarks.find(({ key }) => startsOfRetriedStep.has(key))?.index ?? Infinity
   const earlierKeys = new Set(
-    events.slice(0, keptCount).filter(({ index }) => index < fromStartIndex).map(({ key }) => key)
+    events.slice(0, keptCount).filter(({ index }) => index < retriedStartIndex).map(({ key }) => key)
   )
   return all.filter(({ starts }) => !starts.some((key) => earlierKeys.has(key)))
 }
@@ -103,7 +104,8 @@ export const selectUnfinished = Effect.fnUntraced(
 
 /**
  * Returns the children that are interrupted or about to be, wherever they were started. A retry does not start them
- * again, so their work would stay undone. If a child's state is not known, the parent's entry decides.
+ * again, so their work would stay undone. If a child's state is not known, it counts as interrupted if the parent
+ * failed or was interrupted before that child ended (`released`).
  */
 export const listInterrupted = Effect.fnUntraced(function*(tx: Attempt, { entries }: Recorded) {
   const children = [...entries].flatMap(([key, entry]) => {

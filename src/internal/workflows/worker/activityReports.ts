@@ -14,8 +14,8 @@
  * 3. A report is written only under the run's lease, and whatever ends a run clears it, so it never outlives its
  *    execution. If too many lost runs stop the execution, the report stays, so that a retry can name the activities.
  * 4. The end of an activity is not reported. Readers leave out an activity whose result is in the history.
- * 5. With a report, the activity that keeps failing is stored too, in a row of its own. A suspension also writes that
- *    row, and it stays when the execution wakes.
+ * 5. So that tools can also show an activity that is retried and keeps failing, a report stores its name and error in
+ *    another row (`FailingActivities`). A suspension also writes that row, and it stays when the execution wakes.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -72,8 +72,8 @@ export const findOldestActivities = (runs: ReadonlySet<Run>) => {
 
 /** Reports the activities of the `active` runs until the scope closes. */
 export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, active: ReadonlySet<Run>) {
-  const request = yield* Latch.make()
-  const stored = new WeakMap<Lease, { reports: ReadonlyArray<Report>; failing: FailingActivity | undefined }>()
+  const needsCheck = yield* Latch.make()
+  const lastWritten = new WeakMap<Lease, { reports: ReadonlyArray<Report>; failing: FailingActivity | undefined }>()
   const reportsOf = ({ calls, lease, now }: Run): ReadonlyArray<Report> =>
     [...calls.open].flatMap(({ progressAt, startedAt, wait }): Array<Report> => {
       const path = fromEventKey(wait.key)
@@ -81,45 +81,46 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
       if (lease.lostRuns > 0 || now - startedAt >= REPORT_MILLIS) {
         return [progressAt === undefined ? [...path, startedAt] : [...path, startedAt, progressAt]]
       }
-      request.openUnsafe()
+      // The activity is too young to be reported, so the loop must look again.
+      needsCheck.openUnsafe()
       return []
     }).slice(0, MAX_ACTIVITIES)
   const isOutdated = (run: Run): boolean => {
     const { loop, retries } = run
-    const last = stored.get(run.lease)
-    // A replay passes through retries that have ended.
+    const last = lastWritten.get(run.lease)
+    // A replay passes through retries that have ended, so `failing` is compared only once it has caught up.
     if (retries.hasHadFailing && loop.isCaughtUp && (last === undefined || last.failing !== retries.failing)) {
       return true
     }
     const notEnded = last?.reports.filter(([kind, name, attempt]) => !run.history.get([kind, name, attempt]))
     return JSON.stringify(notEnded ?? []) !== JSON.stringify(reportsOf(run))
   }
-  const writeOne = Effect.fnUntraced(function*(tx: Attempt, run: Run) {
+  const writeReport = Effect.fnUntraced(function*(tx: Attempt, run: Run) {
     const { lease } = run
     const isHeld = yield* lease.isHeldIn(tx)
     const reports = reportsOf(run)
     const { failing } = run.retries
     run.hasReported = true
     if (isHeld) writeWaits(tx, run.address, reports, failing)
-    tx.onCommit.push(() => stored.set(lease, { reports, failing }))
+    tx.onCommit.push(() => lastWritten.set(lease, { reports, failing }))
   })
   const write = (runs: ReadonlyArray<Run>) =>
-    runTransaction(tenant, (tx) => allReads(runs.map((run) => writeOne(tx, run))))
-  const pass = Effect.suspend(() =>
+    runTransaction(tenant, (tx) => allReads(runs.map((run) => writeReport(tx, run))))
+  const writeOutdated = Effect.suspend(() =>
     Effect.forEach(Arr.chunksOf([...active].filter(isOutdated), RUNS_PER_COMMIT), write)
   )
   const step = Effect.gen(function*() {
-    yield* request.await
+    yield* needsCheck.await
     yield* Effect.sleep(REPORT_MILLIS)
-    yield* whenRequested(request, pass)
+    yield* whenRequested(needsCheck, writeOutdated)
   })
   yield* forkScopedClean(backgroundLoop({ component: "jobs", name: "the report of activities in progress" }, step))
-  const onCancel = () => Effect.asVoid(request.open)
+  const onCancel = () => Effect.asVoid(needsCheck.open)
   const reportActivity: RunOwner["reportActivity"] = (run, body) =>
     Effect.suspend(() => {
-      request.openUnsafe()
+      needsCheck.openUnsafe()
       const reported = run.lease.lostRuns > 0 ? Effect.andThen(Effect.ignore(write([run])), body) : body
       return Effect.onInterrupt(reported, onCancel)
     })
-  return { reportActivity, requestReport: () => request.openUnsafe() }
+  return { reportActivity, requestReport: () => needsCheck.openUnsafe() }
 })

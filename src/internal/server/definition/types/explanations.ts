@@ -6,7 +6,8 @@
  * A mistake without an explanation is still a plain mismatch, so these types never decide what is type-safe.
  *
  * Throughout, `never` means "no mistake", and a template literal that contains `never` is itself `never`.
- * `0 extends 1 & T` tests whether `T` is `any`.
+ * `0 extends 1 & T` tests whether `T` is `any`. `H` and `I` are the types of the handlers and the `init` that the
+ * application has passed, `M` and `A` the messages and actions of its definition, and `T in keyof H` is one tag.
  */
 import type * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
@@ -62,6 +63,7 @@ type Impurity<Result> = [Extract<Result, PromiseLike<unknown>>] extends [never]
 
 type ErrorName<E> = E extends { readonly _tag: infer Tag extends string } ? Tag : "an error without a _tag"
 
+/** The explanation for errors `E` with which a handler must not fail. */
 type Failure<E, Remedy extends string> = `can fail with ${BackendError extends E
   ? unknown extends E ? ErrorName<E> : "an error of a client or of the store"
   : ErrorName<E>}: catch it, or ${Remedy}`

@@ -5,8 +5,9 @@
  *
  * Owner: the transaction attempt.
  *
- * 1. All states that one attempt writes have the same version. An attempt therefore keeps only the latest state of each
- *    server, a rollback restores the previous one, and only the final one enters the cache.
+ * 1. All states that one attempt writes have the same version, so the version cannot show that one is outdated. An
+ *    attempt therefore keeps only the latest state of each server, a rollback restores the previous one, and only the
+ *    final one enters the cache.
  */
 import { InvalidArgument } from "../../../../BackendError.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
@@ -19,7 +20,7 @@ import type { ServerKeys } from "../../storage/layout.ts"
 const ATTEMPT_STATES = Symbol.for("effect-dgen/server/attemptStates")
 
 export class AttemptStates {
-  /** The key prefixes of the servers for which a `callTx` has begun. */
+  /** The key prefixes of the servers for which a `callTx` has begun. `callTx.ts` limits their number. */
   readonly callees = new Set<string>()
   readonly #cache: StateCache
   readonly #states = new Map<string, CachedState>()
@@ -32,6 +33,7 @@ export class AttemptStates {
     this.#cache = StateCache.of(tx.keyspace as TenantRuntime)
     this.#undoLog = new UndoLog(tx)
     tx.beforeCommit.push(() => {
+      // A `callTx` parks (pauses) the other fibers of the transaction until it has finished.
       if (tx.scheduler!.isParked) {
         tx.fail(new InvalidArgument({ message: "the transaction ended during a callTx. Join the fiber that runs it" }))
       }
@@ -60,7 +62,7 @@ export class AttemptStates {
   }
 
   /** Returns the latest state of this attempt, or of those that precede it in a shared commit. */
-  written(id: string): CachedState | undefined {
-    return this.#states.get(id) ?? this.#earlier?.written(id)
+  written(serverPrefix: string): CachedState | undefined {
+    return this.#states.get(serverPrefix) ?? this.#earlier?.written(serverPrefix)
   }
 }

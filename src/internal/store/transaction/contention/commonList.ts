@@ -1,8 +1,8 @@
 /**
  * Transactions that write the same server (an _object_) wait in that object's list, and those that have waited share
  * one commit (`reservation.ts`). If many objects are contended, that still makes many small commits. The _common list_
- * is one more wait list, for transactions on any objects. Those in it share one commit, and their process takes turns
- * with the other processes as a whole. This module decides which transactions join it.
+ * is one more wait list, whose transactions share one commit although they share no object. This module decides which
+ * transactions join it.
  *
  * A transaction on one object joins if the object is busy (several transactions waited for it a moment ago) and has
  * recently had a conflict. One on several objects joins if either holds for one of them.
@@ -23,8 +23,8 @@ import { hadConflict, RECENT_MILLIS, type WaitList } from "./waitLists.ts"
 export const COMMON = ""
 
 /**
- * The reads of a transaction that shares a commit are prefetched, so one that takes this long is slow for another
- * reason.
+ * Replaces the higher `SLOW_MILLIS` for a transaction that shares a commit. Its reads are prefetched, so it should not
+ * have to wait for the store.
  */
 const SLOW_SHARED_MILLIS = 25
 
@@ -52,21 +52,22 @@ export class CommonListPolicy {
   #medianMillis = SLOW_SHARED_MILLIS
 
   /**
-   * `uses` has one element for each object of a transaction. Returns the one because of which it joins the common list,
-   * or `undefined` if it stays out. Its attempt began at the wall-clock time `startMillis`, and took `elapsedMillis`.
+   * Returns the contended object because of which a transaction joins the common list, or `undefined` if it stays out.
+   * Its attempt began at the wall-clock time `startMillis`, and took `elapsedMillis`. The list of each object says
+   * until when that object is isolated (`isolatedMillis`) and busy (`busyMillis`).
    */
-  findReasonToJoin<Use extends { readonly list: WaitList }>(
-    uses: ReadonlyArray<Use>,
+  findReasonToJoin<UsedObject extends { readonly list: WaitList }>(
+    objects: ReadonlyArray<UsedObject>,
     startMillis: number,
     elapsedMillis: number,
     clock: Clock.Clock
-  ): Use | undefined {
+  ): UsedObject | undefined {
     const nowMillis = monotonicMillis(clock)
-    if (uses.some(({ list }) => nowMillis < list.isolatedMillis)) return undefined
-    const isBusy = ({ list }: Use) => startMillis < list.busyMillis
-    const contended = uses.length === 1
-      ? uses.find((use) => isBusy(use) && hadConflict(use.list, clock))
-      : uses.find((use) => isBusy(use) || hadConflict(use.list, clock))
+    if (objects.some(({ list }) => nowMillis < list.isolatedMillis)) return undefined
+    const isBusy = ({ list }: UsedObject) => startMillis < list.busyMillis
+    const contended = objects.length === 1
+      ? objects.find((object) => isBusy(object) && hadConflict(object.list, clock))
+      : objects.find((object) => isBusy(object) || hadConflict(object.list, clock))
     if (contended === undefined) return undefined
     const medianMillis = this.#medianMillis
     this.#medianMillis = Math.max(1, medianMillis * (elapsedMillis > medianMillis ? MEDIAN_STEP : 1 / MEDIAN_STEP))
