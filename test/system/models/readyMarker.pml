@@ -180,7 +180,7 @@ proctype turns(byte me) {
 end:
   atomic {
     h.status == QUEUED
-    if /* `server/hosting/host.ts` (#startTurns, #handOver, #leave) */
+    if /* `server/hosting/host.ts` (#startTurns, #leaveToNewHost, #stopScheduling) */
     :: IS_PREFERRED -> BEGIN; h.status = RUNNING
     :: else -> h.status = IDLE
 #ifndef WITHOUT_MOVED_HAND_OVER

@@ -1,7 +1,7 @@
 /**
- * Buffers the notifications of a job type's _watch keys_, which are written only to wake those who wait for them, such
- * as idle workers. Each is then written once at the commit, however many jobs changed, and a job that the same
- * transaction queues and claims wakes nobody.
+ * A transaction that changes jobs wakes those who wait for them, such as idle workers, by writing one of the job type's
+ * _watch keys_. This file defers those writes until the commit. Each key is then written once, however many jobs
+ * changed, and a job that the same transaction queues and claims wakes no worker in vain.
  *
  * Owner: one transaction attempt, which discards the buffer when it ends.
  */
@@ -11,11 +11,12 @@ import { UndoLog } from "../../store/transaction/attempt/undoLog.ts"
 import { sendSignal, signalKey } from "../../store/watches/watch.ts"
 
 class DeferredWrites {
-  /** The number of calls of `addPendingEntry`. A claim learns from it that it has itself queued a job. */
+  /** Counts the calls of `addPendingEntry`. A claim compares it before and after, to learn whether it queued a job. */
   addedEntries = 0
   readonly #tx: Attempt
+  /** The watch keys to notify. A `"counted"` one need not be written (see `notifyByCounter`). */
   readonly #watchKeys = new Map<Uint8Array, "write" | "counted">()
-  /** The queue entries and ready markers that this transaction has added and not removed, each with its type's watch key. */
+  /** The keys that this transaction has added, and not removed, to offer jobs to workers, with their watch keys. */
   readonly #pendingEntries = new Map<string, Uint8Array>()
   readonly #undoLog: UndoLog
 
@@ -30,8 +31,8 @@ class DeferredWrites {
   }
 
   /**
-   * Like `notify`, in a transaction that adds to one of `JobKeys.watchedCounters`. On a backend with `signals`, the
-   * listeners watch those counters too, so the watch key need not be written.
+   * Like `notify`, in a transaction that also changes a counter of jobs (`JobKeys.watchedCounters`). If the backend has
+   * the capability `signals`, the waiters watch those counters too, which saves the write of the watch key.
    */
   notifyByCounter(watchKey: Uint8Array): void {
     this.#undoLog.set(this.#watchKeys, watchKey, this.#tx.keyspace.backend.signals === undefined ? "write" : "counted")
@@ -51,6 +52,7 @@ class DeferredWrites {
     for (const watchKey of this.#pendingEntries.values()) this.notify(watchKey)
     const tx = this.#tx
     for (const [watchKey, method] of this.#watchKeys) {
+      // Both wake the waiters, but only `sendSignal` also writes the key.
       if (method === "write") sendSignal(tx, watchKey)
       else signalKey(tx.keyspace, tx, watchKey)
     }

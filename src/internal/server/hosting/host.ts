@@ -155,6 +155,7 @@ export class Host implements LocalHost {
   }
 
   wake(packedTuid: Uint8Array, marker: Uint8Array, awaitedUntilMillis: number): void {
+    // Only this host was notified. `handOver` asks all hosts to scan the ready markers, so that another finds the work.
     if (this.#isClosed) return this.#watcher.handOver()
     this.#watcher.notify({ packedTuid, readyMarker: Bytes.toLatin1(marker), source: "local", awaitedUntilMillis })
   }
@@ -174,7 +175,10 @@ export class Host implements LocalHost {
     this.#alarms.requestScan()
   }
 
-  /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
+  /**
+   * Schedules a ready server. Returns false if it needs a new activation, and the run queue is full or the offer
+   * `admits` only servers that have one. `source` is `"remote"` if another process has sent the work.
+   */
   #offer({ awaitedUntilMillis, packedTuid, readyMarker, source }: ReadyServer, admits: Admits): boolean {
     const workClass = this.#classByWaitingCaller(awaitedUntilMillis)
     const activation = this.activations.get(packedTuid) ??
@@ -192,7 +196,7 @@ export class Host implements LocalHost {
   }
 
   /**
-   * Schedules a server that another host has delegated to this one. `route` lists the hosts to ask next. If the run
+   * Schedules a server that another host has delegated to this one (7). `route` lists the hosts to ask next. If the run
    * queue is full, the preferred host asks again later.
    */
   #acceptDelegation(packed: Uint8Array, route: ReadonlyArray<string>): void {
@@ -250,8 +254,8 @@ export class Host implements LocalHost {
   }
 
   /**
-   * Passivates (drops from memory) idle activations that are now placed on another host, and rescans the ready index
-   * for servers that are now placed on this host. Delegates the declined servers again, because a delegate may have
+   * Drops from memory (`passivateIdle`) the idle servers that are now placed on another host, and scans the ready
+   * markers for those now placed here. Delegates the declined servers again, because a host that can run them may have
    * joined or failed.
    */
   #onMembershipChange(): void {
@@ -299,7 +303,7 @@ export class Host implements LocalHost {
       const next = this.#runQueue.take()
       if (next === undefined) break
       const { item: activation, workClass } = next
-      if (!this.#mayRun(activation)) this.#handOver(activation)
+      if (!this.#mayRun(activation)) this.#leaveToNewHost(activation)
       else if (workClass === "call" && this.#classOf(activation) === "background") {
         // The callers have left, so the server must not delay those who still wait.
         this.#runQueue.release(activation)
@@ -309,7 +313,7 @@ export class Host implements LocalHost {
     if (this.#runQueue.sizeOf("background") < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()
   }
 
-  /** Returns whether a server gets turns on this host. A new host would have to start the wait for a lock again. */
+  /** Returns whether a server gets turns here: it is placed here, awaits a lock's expiry (6) or was delegated (7). */
   #mayRun(activation: Activation): boolean {
     return this.isPreferred(activation.hash) || activation.isAwaitingLock || activation.delegation !== undefined
   }
@@ -349,7 +353,7 @@ export class Host implements LocalHost {
     resident.consumer.lockPermit?.release()
     const hasFailed = typeof result === "number"
     const endsDelegation = this.#delegator.endTurn(activation, resident, hasFailed ? undefined : result)
-    if (endsDelegation && !this.isPreferred(activation.hash)) this.#leave(activation)
+    if (endsDelegation && !this.isPreferred(activation.hash)) this.#stopScheduling(activation)
     else if (hasFailed) this.#suspend(activation, result)
     else this.#reschedule(activation, result)
     this.#startTurns()
@@ -407,7 +411,7 @@ export class Host implements LocalHost {
     const isDelegate = activation.delegation !== undefined && !this.isPreferred(activation.hash)
     if (error?._tag === "Unreadable") {
       const isNewerState = error.error.reason === "NewerVersion"
-      const isLast = this.#delegator.decline(activation, resident, { isNewerState })
+      const isLastHostToAsk = this.#delegator.decline(activation, resident, { isNewerState })
       const millis = applyJitter(
         Math.min(WALL_CLOCK_POLL_MILLIS, RETRY_MILLIS * 2 ** activation.declined!.repeats),
         random
@@ -416,10 +420,10 @@ export class Host implements LocalHost {
       // A state of a newer version is normal in a deploy, so only the last host to decline logs it. The preferred host
       // logs any other error, such as a failed migration, even if old hosts can still run the server.
       const isExpected = isNewerState || isDelegate
-      if (isExpected && !isLast) return Effect.succeed(millis)
+      if (isExpected && !isLastHostToAsk) return Effect.succeed(millis)
       rememberCrash(server, "loading the state", millis)
       const logged = logError(`${server.name}: cannot read the stored state; retrying with backoff`, error.error)
-      return Effect.as(isLast ? Effect.andThen(logged, reportUnreadable(server, error)) : logged, millis)
+      return Effect.as(isLastHostToAsk ? Effect.andThen(logged, reportUnreadable(server, error)) : logged, millis)
     }
     if (needsOtherVersion(resident, cause)) {
       this.#delegator.decline(activation, resident)
@@ -443,14 +447,14 @@ export class Host implements LocalHost {
   }
 
   /** Leaves a server that is now placed elsewhere to its new host, which will find its ready marker. */
-  #handOver(activation: Activation): void {
+  #leaveToNewHost(activation: Activation): void {
     this.#runQueue.release(activation)
     this.#watcher.handOver()
-    this.#leave(activation)
+    this.#stopScheduling(activation)
   }
 
   /** Stops scheduling a server that is placed on another host. */
-  #leave(activation: Activation): void {
+  #stopScheduling(activation: Activation): void {
     // The marker must count as new if the server returns to this host.
     activation.readyMarker = ""
     activation.declined = undefined
@@ -476,7 +480,10 @@ export class Host implements LocalHost {
     return Scope.addFinalizer(run, Effect.sync(() => update("delete")))
   }
 
-  /** Schedules a server with due work. This host may have had no notification, or its timers may have stood still. */
+  /**
+   * Schedules a server for which `runUntilIdle` has found due work. This host may have had no notification, or its
+   * timers may have stood still in a frozen process. Forgetting the last ready marker makes this one count as new.
+   */
   resume(packed: Uint8Array, readyMarker: Uint8Array): void {
     const activation = this.activations.get(packed)
     if (activation === undefined || activation.status === "idle" || activation.isAwaitingLock) {

@@ -1,6 +1,8 @@
 /**
- * The registry through which background components tell `DgenTest.awaitIdle` and `Tenant.runUntilIdle` what they still
- * have to do. Checks run only while one of those waits, so they may read the store.
+ * A test or a short-lived process must know when the background work is done, or it would end too early. So hosts,
+ * workers and other components register two checks here. `DgenTest.awaitIdle` uses the `IdleCheck`, which says what is
+ * unfinished. `Tenant.runUntilIdle` uses the `DueCheck`, which says when there is work next. Checks run only while one
+ * of those waits, so they may read the store.
  *
  * Owner: a check belongs to the scope of its component. All layers of one tenant on one store in this process share
  * their checks.
@@ -24,17 +26,17 @@ import type { TenantRuntime } from "./service.ts"
 export type IdleCheck = Effect.Effect<ReadonlyArray<string>, BackendError>
 
 /**
- * Returns the time at which a component next has work: a past time while it has some, and `Infinity` if it has none. It also
- * does what a short-lived process cannot leave to others. `run` is the scope of the `runUntilIdle` that asks.
+ * Returns the time at which a component next has work: a past time while it has some, and `Infinity` if it has none. It
+ * can also do maintenance, such as rescuing jobs, because the process may end before a background loop would do that.
  */
-export type DueCheck = (run: Scope.Scope) => Effect.Effect<number, BackendError>
+export type DueCheck = (runUntilIdleScope: Scope.Scope) => Effect.Effect<number, BackendError>
 
 /** The due time of work that is in progress. */
 export const NOW = -Infinity
 
 /**
- * `runUntilIdle` waits for a retry that is due within this time. It cannot leave the retry to the next process, which would
- * start again with the first delay and a whole batch.
+ * `runUntilIdle` waits for a retry that is due within this time. The next process could not continue those retries: it
+ * would begin again with the shortest delay, and with the full batch that has failed.
  */
 export const MAX_AWAITED_RETRY_MILLIS = 1_000
 

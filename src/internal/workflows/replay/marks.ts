@@ -23,7 +23,10 @@ export type Ending = "succeeded" | "failed"
  * about the whole run has an empty id.
  */
 export type Mark =
-  /** An event. With `isQueued`, it may have waited behind other events, so later marks can precede its delivery. */
+  /**
+   * An event has ended the wait. An event is normally delivered before any later mark is added. With `isQueued`, it may
+   * have waited behind other events, so a later mark does not prove its delivery.
+   */
   | readonly [id: string, time: number, isQueued?: true]
   /** The wait was open (`awaited`), or has lost its fibers. After `discarded`, its earlier marks no longer count. */
   | readonly [id: string, fact: "awaited" | "cancelled" | "discarded"]
@@ -48,6 +51,7 @@ export const keyOfId = (id: string): string => id.replace(/\d+$/, "")
 
 export interface RecordedEvent {
   readonly id: string
+  /** The position of the event's mark in the list, and the event's time. */
   readonly index: number
   readonly at: number
   readonly isQueued: boolean
@@ -72,7 +76,7 @@ export class Marks {
   readonly missing = new Set<string>()
   /** The end of the function in an earlier run, until the replay has reached it. */
   end: { readonly ending: Ending; readonly afterId: string; readonly index: number } | undefined
-  /** Number of fibers that were waiting for a primitive when the execution was suspended. */
+  /** Number of fibers that were waiting for something other than an event, if the last loaded mark is `sealed`. */
   readonly blockedAtSeal: number
   /** The marks of this run that have not been handed over for a commit yet. */
   readonly added: Array<Mark> = []
@@ -81,28 +85,28 @@ export class Marks {
   /** The index of the first loaded mark of each wait, by id. */
   readonly #firstMarkIndexes = new Map<string, number>()
   /**
-   * The events before this index were delivered or cancelled, and each wait that they have cancelled has its mark. A
-   * crash may have lost the cancellations by later events (invariant 3).
+   * The loaded marks are complete for the events before this index: each was delivered or cancelled, and each
+   * wait that it has cancelled has its mark. A crash may have lost the cancellations by later events (invariant 3).
    */
-  #lastCertainIndex = -1
+  #completeBeforeIndex = -1
 
   constructor(loaded: ReadonlyArray<Mark>) {
-    let isAfterEvent = false
+    let hasEventSinceSeal = false
     for (const [index, mark] of loaded.entries()) {
       const [id, fact] = mark
       this.apply(mark)
       if (!this.#firstMarkIndexes.has(id)) this.#firstMarkIndexes.set(id, index)
       const isEvent = typeof fact === "number"
       const isQueued = mark[2] === true
-      if (fact === "sealed" || (isEvent && !isQueued)) this.#lastCertainIndex = index
-      if (fact === "sealed" || isEvent) isAfterEvent = isEvent
+      if (fact === "sealed" || (isEvent && !isQueued)) this.#completeBeforeIndex = index
+      if (fact === "sealed" || isEvent) hasEventSinceSeal = isEvent
       if (fact === "awaited") {
         this.missing.add(id)
         this.awaitedEarlier.add(id)
       }
       // No event has caused this cancellation, so something outside the execution, such as a shared latch, has won a
       // race. It may win at once in a replay, which then never opens the wait.
-      if (fact === "cancelled" && !isAfterEvent) this.missing.delete(id)
+      if (fact === "cancelled" && !hasEventSinceSeal) this.missing.delete(id)
       if (mark[1] === "succeeded" || mark[1] === "failed") this.end = { ending: mark[1], afterId: mark[2], index }
     }
     const last = loaded.at(-1)
@@ -120,7 +124,7 @@ export class Marks {
     }
   }
 
-  /** Whether no earlier run has had this wait open at the point that the replay has reached. */
+  /** Whether no earlier run has marked this wait up to the point that the replay has reached. */
   isUnexpected(id: string): boolean {
     const firstMarkedAt = this.#firstMarkIndexes.get(id) ?? Infinity
     const reached = this.next?.index ?? this.loadedCount
@@ -133,12 +137,12 @@ export class Marks {
    * diverge. `openedAfter` is the index of the event that had led to the wait.
    */
   cancelInReplay(id: string, openedAfter: number, cause: RecordedEvent): void {
-    const hasReceivedEvent = (this.pending.get(id)?.index ?? Infinity) <= this.#lastCertainIndex
+    const hasReceivedEvent = (this.pending.get(id)?.index ?? Infinity) <= this.#completeBeforeIndex
     if (hasReceivedEvent) return
     // The wait was opened before `cause`, and first marked after its delivery.
     const hasOutlivedCause = openedAfter < cause.index && !cause.isQueued &&
       this.#firstMarkIndexes.get(id)! > cause.index
-    const wasKeptOpen = this.awaited.has(id) && (cause.index < this.#lastCertainIndex || hasOutlivedCause)
+    const wasKeptOpen = this.awaited.has(id) && (cause.index < this.#completeBeforeIndex || hasOutlivedCause)
     if (wasKeptOpen) this.missing.add(id)
     else this.add([id, "cancelled"])
   }

@@ -30,7 +30,10 @@ import type { EventLoop } from "../replay/eventLoop.ts"
 import { digestingFibers, repeatable } from "../replay/fiberStates.ts"
 import { ForkFailures } from "./forkFailures.ts"
 
-/** Its digests take the same number of microtasks, so they complete in request order. */
+/**
+ * Effect computes ids with Web Crypto, whose digests could complete in another order in a replay. These complete in
+ * request order. `digestingFibers` and `repeatable` keep such a wait from being reported as a misplaced side effect.
+ */
 const orderedCrypto = makeWebCrypto((task) => {
   const fiber = Fiber.getCurrent()
   if (fiber !== undefined) digestingFibers.add(fiber)
@@ -40,23 +43,23 @@ const orderedCrypto = makeWebCrypto((task) => {
 /** A span that no tracer sees. The span of the current run takes its place as a parent. */
 class SilentSpan extends Tracer.NativeSpan {}
 
-type Hook = NonNullable<Tracer.Tracer["context"]>
+type TracerHook = NonNullable<Tracer.Tracer["context"]>
 
 /**
  * Effect calls a compensation or a finalizer itself. The promise of an `async` one is seen only by the tracer's hook,
  * which receives everything that a fiber is about to run.
  */
-const refusePromises = (evaluate: Hook): Hook => (primitive, fiber) =>
+const refusePromises = (evaluate: TracerHook): TracerHook => (primitive, fiber) =>
   evaluate(primitive instanceof Promise ? Effect.die(notAnEffect(primitive)) as never : primitive, fiber)
 
 export class FunctionContext {
   readonly context: Context.Context<never>
   readonly forkFailures: ForkFailures
-  /** The span of the current run. A run that is kept in memory continues under another. */
+  /** The span of the current run. A suspended run that stays in memory gets a new span when it continues. */
   span: Option.Option<Tracer.AnySpan> = Option.none()
-  readonly #real: Context.Context<never>
+  readonly #realContext: Context.Context<never>
   readonly #loop: EventLoop
-  readonly #replaced: Array<Context.Reference<any>> = []
+  readonly #replacedReferences: Array<Context.Reference<any>> = []
 
   constructor(
     real: Context.Context<never>,
@@ -67,7 +70,7 @@ export class FunctionContext {
   ) {
     const services = new Map(real.mapUnsafe)
     const replace = <A>(reference: Context.Reference<A>, make: (original: A) => A) => {
-      this.#replaced.push(reference)
+      this.#replacedReferences.push(reference)
       services.set(reference.key, make(Context.get(real, reference)))
     }
     const nanos = () => BigInt(Math.floor(loop.timeMillis)) * 1_000_000n
@@ -76,7 +79,7 @@ export class FunctionContext {
     replace(Random.Random, () => seededRandom(() => seed))
     replace(OperationGuard, () => guard)
     replace(WebCrypto, () => orderedCrypto)
-    // This service has captured the process's Web Crypto.
+    // `Digest` has captured the process's Web Crypto, so the replacement above does not reach it.
     const digests = Context.getOrUndefined(real, Digest)
     if (digests !== undefined) {
       services.set(
@@ -116,23 +119,26 @@ export class FunctionContext {
     }))
     // Even the shortest `DurableClock.sleep` is stored.
     services.set(DurableClock.InMemoryThreshold.key, Duration.zero)
-    this.#real = real
+    this.#realContext = real
     this.#loop = loop
     this.context = Context.makeUnsafe(services)
   }
 
   /**
-   * Puts the real services back into a fiber's context. One that the application has provided inside the function
-   * stays.
+   * Returns the context for code that leaves the function, such as an activity. It has the real services again, except
+   * where the application has provided its own inside the function. `supervisor` also observes that code's fibers.
    */
-  leave(context: Context.Context<never>, fibers?: Supervisor.Supervisor): Context.Context<never> {
+  leave(context: Context.Context<never>, supervisor?: Supervisor.Supervisor): Context.Context<never> {
     const services = new Map<string, unknown>()
-    for (const reference of this.#replaced) {
+    for (const reference of this.#replacedReferences) {
       if (Context.get(context, reference) !== this.context.mapUnsafe.get(reference.key)) continue
-      services.set(reference.key, Context.get(this.#real, reference))
+      services.set(reference.key, Context.get(this.#realContext, reference))
     }
-    const outer = Context.get(this.#real, Supervisor.Supervisor)
-    services.set(Supervisor.Supervisor.key, outer && fibers ? Supervisor.combine(outer, fibers) : outer ?? fibers)
+    const outer = Context.get(this.#realContext, Supervisor.Supervisor)
+    services.set(
+      Supervisor.Supervisor.key,
+      outer && supervisor ? Supervisor.combine(outer, supervisor) : outer ?? supervisor
+    )
     if (isSilent(context)) services.set(Tracer.ParentSpan.key, Option.getOrUndefined(this.span))
     return Context.merge(context, Context.makeUnsafe(services))
   }
@@ -146,7 +152,7 @@ export class FunctionContext {
     )
   }
 
-  /** Runs an effect with the real services. For the function, it is asynchronous work, and a replay repeats it. */
+  /** Runs an effect in a fiber of its own, with the real services. Nothing is recorded, so a replay runs it again. */
   outside<A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     return Effect.flatMap(Effect.context<R>(), (context) =>
       Effect.callback<A, E>((resume) => {

@@ -35,15 +35,16 @@ export const describeStart = (
   payload: () => canonicalPayload(workflow.payloadSchema, encoded, () => payload)
 })
 
-const callIdentities = sharedWeakMap<Call, IdentitySource>("workflowCallIdentities")
+const sourcesByActivity = sharedWeakMap<Call, IdentitySource>("workflowCallIdentities")
 
 /** Returns the `IdentitySource` of the activity, job's handler, locked handler or action that a fiber runs, if any. */
 const sideEffectIdentities = (context: Context.Context<never>): IdentitySource | undefined => {
+  // `call` is set if the fiber runs an activity of a workflow.
   const { call, run } = Context.get(context, CurrentFrame) ?? {}
   if (call === undefined || run === undefined) return Context.get(context, SideEffectIdentities)
   const { id, workflow } = run.address
   const make = () => new IdentitySource(run.salt, JSON.stringify([workflow, id, call.wait.key]))
-  return getOrCreate(callIdentities, call, make)
+  return getOrCreate(sourcesByActivity, call, make)
 }
 
 /** One side effect can start executions in several tenants. */
@@ -58,14 +59,16 @@ export const chooseSalt = (tenant: TenantRuntime, context: Context.Context<never
 
 /** Like `chooseSalt`, for a start in a transaction. */
 export const chooseSaltTx = (tx: Attempt, context: Context.Context<never>, start: Creation): string => {
-  const ofAttempt = identitiesOf(tx)
-  // In a server's handler, the ids derive from the stored message, which a restore repeats too.
-  const ofSideEffect = ofAttempt.isStored ? undefined : sideEffectIdentities(context)
-  if (ofSideEffect === undefined) return ofAttempt.next(start)
-  const firstSalt = ofSideEffect.first(inTenant(tx.keyspace as TenantRuntime, start))
-  // The side effect counts the start only once, however often the transaction runs.
+  const attemptSource = identitiesOf(tx)
+  // The transaction of a server's handler has a stored cause, its message. A restore repeats that message too, so the
+  // salt can derive from it.
+  const sideEffectSource = attemptSource.isStored ? undefined : sideEffectIdentities(context)
+  if (sideEffectSource === undefined) return attemptSource.next(start)
+  const firstSalt = sideEffectSource.first(inTenant(tx.keyspace as TenantRuntime, start))
+  // Counts this start only at the transaction's end, so that every attempt gets the same salt.
   const hooks = tx.isCallerManaged ? tx.onResult : tx.onCommit
-  hooks.push(() => ofSideEffect.add(firstSalt, 1))
-  // `add` returns the count of equal starts before it adds to that count.
-  return nthIdentity(firstSalt, ofSideEffect.add(firstSalt, 0) + ofAttempt.add(firstSalt, 1))
+  hooks.push(() => sideEffectSource.add(firstSalt, 1))
+  // Equal starts are numbered from `firstSalt`: those of the side effect's earlier transactions, and then those of this
+  // attempt. `add` returns the count so far, so adding 0 only reads it.
+  return nthIdentity(firstSalt, sideEffectSource.add(firstSalt, 0) + attemptSource.add(firstSalt, 1))
 }
