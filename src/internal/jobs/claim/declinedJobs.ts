@@ -36,7 +36,10 @@ const DECLINED_RETENTION_MILLIS = 10 * 60_000
 /** The time at which a handler last declined each job, in ascending order. */
 const declinedByHandler = memoize((_model: JobTypeModel) => new Map<string, number>())
 
-/** Records that a handler cannot run a job. Returns true the first time, when the handler should release the job. */
+/**
+ * Records that a handler cannot run a job. Returns `true` the first time: the handler should then return the job to the
+ * queue for another version. After `false`, the job has had that chance, or there are too many to remember.
+ */
 export const declineJob = (model: JobTypeModel, id: Tuple.Element, nowMillis: number): boolean => {
   const declined = declinedByHandler(model)
   for (const [key, millis] of declined) {
@@ -51,8 +54,8 @@ export const declineJob = (model: JobTypeModel, id: Tuple.Element, nowMillis: nu
 }
 
 /**
- * Returns the time until which `runUntilIdle` waits for declined jobs, so that this process tries each a second time. If it
- * returned earlier, every new process would decline the job for the first time, and none would give it up.
+ * Returns the time until which `runUntilIdle` waits, so that this process tries each declined job a second time.
+ * Otherwise each short-lived process would only return the job to the queue, and none would ever report it.
  */
 export const awaitsDeclinedUntil = (model: JobTypeModel): number =>
   Math.max(...declinedByHandler(model).values()) + 3 * DECLINED_SKIP_MILLIS
@@ -60,12 +63,12 @@ export const awaitsDeclinedUntil = (model: JobTypeModel): number =>
 /** The time until which each job is skipped, by the key of its queue entry. */
 const skippedJobs = memoize((_runtime: JobTypeRuntime) => memoize((_model: JobTypeModel) => new Map<string, number>()))
 
-/** One scan's view of the jobs that are skipped. */
+/** Decides which due jobs one scan skips, both the declined and the undecodable ones. */
 export class DeclinedJobs {
   readonly #model: JobTypeModel
   readonly #nowMillis: number
   readonly #skippedUntil: Map<string, number>
-  /** The keys in `#skippedUntil` that this scan has found in the queue. */
+  /** The skipped jobs that this scan has found in the queue. Only these count towards `MAX_SKIPPED` (invariant 2). */
   readonly #stillQueued = new Set<string>()
 
   constructor(runtime: JobTypeRuntime, model: JobTypeModel, nowMillis: number) {
@@ -96,7 +99,7 @@ export class DeclinedJobs {
     return this.#stillQueued.has(key)
   }
 
-  /** Skips a job with undecodable data for its current postponement delay. Returns false if that time is over. */
+  /** Skips an undecodable job for as long as it would next be postponed. Returns whether it is skipped. */
   skipIfUndecodable(pendingKey: Uint8Array, { scheduledAt, undecodableSince }: StoredJobRow): boolean {
     return undecodableSince !== undefined &&
       this.#startSkipping(pendingKey, scheduledAt + undecodableDelayMillis(this.#model, scheduledAt - undecodableSince))
@@ -117,6 +120,7 @@ export class DeclinedJobs {
   #startSkipping(pendingKey: Uint8Array, untilMillis: number): boolean {
     if (this.#hasElapsed(untilMillis) || this.isFull) return false
     if (this.#skippedUntil.size >= MAX_SKIPPED) {
+      // Makes room by forgetting the jobs that this scan has not found, which other workers have probably claimed.
       for (const key of this.#skippedUntil.keys()) if (!this.#stillQueued.has(key)) this.#skippedUntil.delete(key)
     }
     this.#skippedUntil.set(Bytes.toLatin1(pendingKey), untilMillis)

@@ -40,10 +40,11 @@ const updateRow = (update: (row: Row, nowMillis: number) => Row) =>
   )
 
 /**
- * Returns the row of a schedule that restarts at `nowMillis`. All earlier occurrences count as handled, also those of
- * the previous cron expressions (`displaced`), which old processes may still run.
+ * Returns a row in which all occurrences up to now count as handled (`watermarkMillis`), so that missed ones get no
+ * job. During a deploy, old processes may still run the schedule's previous cron expressions (`displaced`). Those skip
+ * their missed occurrences too, and their `overdueMillis` moves on, so that the new heartbeat does not retire them.
  */
-const restartAt = (row: Row, nowMillis: number): Row => ({
+const skipMissed = (row: Row, nowMillis: number): Row => ({
   ...row,
   sinceMillis: nowMillis,
   watermarkMillis: nowMillis,
@@ -59,9 +60,10 @@ const restartAt = (row: Row, nowMillis: number): Row => ({
 
 export const pause = updateRow((row) => ({ ...row, isPaused: true }))
 
-export const resume = updateRow((row, now) => row.isPaused ? { ...restartAt(row, now), isPaused: false } : row)
+export const resume = updateRow((row, now) => row.isPaused ? { ...skipMissed(row, now), isPaused: false } : row)
 
-export const reset = updateRow((row, now) => ({ ...restartAt(row, now), requestedRuns: [] }))
+/** Skips the missed occurrences and drops the requested runs. A paused schedule stays paused. */
+export const reset = updateRow((row, now) => ({ ...skipMissed(row, now), requestedRuns: [] }))
 
 export const remove = onSchedule(({ keys, tx }, name) => Effect.sync(() => Schedules.of(keys).clear(tx, [name])))
 
@@ -81,6 +83,7 @@ export interface RunOptions {
   readonly force: boolean
 }
 
+/** Requests a run, and returns the id of its future job. An occurrence that may already have run needs `force`. */
 export const run = ({ at, force }: RunOptions) =>
   onSchedule(Effect.fnUntraced(function*(jobScope, name, row) {
     const refuse = (option: string, problem: string) =>

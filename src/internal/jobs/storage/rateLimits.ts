@@ -1,10 +1,12 @@
 /**
- * Sliding-window rate limits for a job type or a concurrency key, enforced across all processes.
+ * Limits how many jobs of a type, or of one concurrency key, start within a sliding window, such as 100 a minute. A
+ * counter in memory would let each process use the whole rate. The store therefore has a _rate log_: one row that lists
+ * the recent times at which jobs have started. A _claim_, the transaction that takes due jobs, adds its starts to it.
  *
- * 1. A rate log counts the starts in the window by time, and a claim that starts a job reads it with a conflict. No window
- *    therefore contains more starts than the limit, as measured by the clocks of the claiming processes.
- * 2. A log that grows too long merges the starts of each time bucket into the latest of them. They then leave the window late,
- *    and never early, which costs at most one bucket's share of the rate.
+ * 1. A claim that starts a job conflicts with any other change of the log. No window therefore contains more starts
+ *    than the limit, as measured by the clocks of the claiming processes.
+ * 2. A log that grows too long keeps one entry for each hundredth of the window (a _bucket_), with the time of its
+ *    latest start. Starts then leave the window late, never early, which costs at most a bucket's share of the rate.
  * 3. Each log of a concurrency key has an expiry entry, through which maintenance deletes it (`maintenance/keyCleaner.ts`).
  * 4. Starts by a clock that is more than one window ahead are ignored, because one of the two clocks is wrong.
  */
@@ -28,7 +30,7 @@ type Entry = readonly [millis: number, starts: number]
 const isEntry = (entry: unknown): entry is Entry =>
   Array.isArray(entry) && entry.length === 2 && entry.every(Number.isSafeInteger)
 
-/** Each claim reads a log, so no schema validates its entries one by one. */
+/** Every claim reads a log, so a plain function validates the entries, which is faster than a schema for each. */
 const StoredLog = Value.fields({
   entries: Schema.declare((value): value is ReadonlyArray<Entry> => Array.isArray(value) && value.every(isEntry)),
   /** The time at which the last start leaves the window. */

@@ -20,8 +20,8 @@ import type { OutdatedState } from "./state.ts"
  */
 export const STATE_LIMIT_BYTES = 8_000_000
 
-/** The result of a migration may exceed the limit. Above this size, it does not fit beside the writes of a small message. */
-const MIGRATED_STATE_BYTES = 9_500_000
+/** A migration's result or a message's writes are blamed for overfilling a transaction if they alone exceed this. */
+const FILLS_TRANSACTION_BYTES = 9_500_000
 
 const groupDigits = (bytes: number): string => bytes.toLocaleString("en")
 
@@ -58,16 +58,16 @@ export const writeMigrated = Effect.fnUntraced(function*(
   [from, to]: readonly [from: number, to: number]
 ): Effect.fn.Return<StateCodec.Stored<unknown>, StateError, Transaction> {
   const tx = yield* CurrentAttempt
-  // Without an error from this function, a write that does not fit returns `undefined` below.
+  // Returns an error only if the message is to blame. Any other write that does not fit is blamed on the migration.
   const findMessageFault = (size: number, fitsTransaction: boolean) => {
     if (fitsTransaction && size <= STATE_LIMIT_BYTES) return undefined
     const migratedSize = (draft ?? codec.preview(prefix, undefined, migrated))?.size ?? Infinity
-    const isMigrationAtFault = !fitsTransaction && migratedSize > MIGRATED_STATE_BYTES
+    const isMigrationAtFault = !fitsTransaction && migratedSize > FILLS_TRANSACTION_BYTES
     if (isMigrationAtFault) return undefined
     const growthError = checkGrowth(size, migratedSize)
     if (growthError !== undefined) return growthError
     const messageBytes = tx.size + Math.max(0, size - migratedSize)
-    return !fitsTransaction && messageBytes > MIGRATED_STATE_BYTES ? tooManyWrites(messageBytes) : undefined
+    return !fitsTransaction && messageBytes > FILLS_TRANSACTION_BYTES ? tooManyWrites(messageBytes) : undefined
   }
   const stored = yield* codec.replaceIn(tx, prefix, state, findMessageFault, draft)
   if (stored !== undefined) return stored

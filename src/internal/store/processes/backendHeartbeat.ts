@@ -112,10 +112,7 @@ interface Peer {
   hasFired: boolean
 }
 
-/**
- * The time until which each dormant heartbeat is known to be alive (invariant 6). It is `Infinity` while the dormancy
- * lasts.
- */
+/** The time until which each dormant heartbeat counts as alive (invariant 6), or `Infinity` while it is dormant. */
 const dormantUntil = memoize((_clock: Clock.Clock) => new Map<string, number>())
 
 const nextId = makeIdSource("heartbeat")
@@ -136,20 +133,20 @@ export const readHeartbeats = (tx: Attempt) => rows.range(tx, { limit: MAX_ROWS_
 
 type Peers = ReadonlyArray<readonly [id: string, peer: Peer]>
 
-interface PeerSequences {
+interface PeerCheck {
   /** Whether all peers are live, and all successors have written since the last heartbeat. */
   readonly isSteady: boolean
-  /** The sequence of each peer, if it was read. */
+  /** The `sequence` (count of writes) in each peer's row, in the order of the peers, or `undefined` if not read. */
   readonly read: ReadonlyArray<number | undefined>
 }
 
-const NO_PEERS_READ = Effect.succeed<PeerSequences>({ isSteady: true, read: [] })
+const NO_PEERS_READ = Effect.succeed<PeerCheck>({ isSteady: true, read: [] })
 
-const readAllPeers = (tx: Attempt, peers: Peers): Effect.Effect<PeerSequences> =>
+const readAllPeers = (tx: Attempt, peers: Peers): Effect.Effect<PeerCheck> =>
   Effect.map(allReads(peers.map(([id]) => readSequence(tx, id))), (read) => ({ isSteady: false, read }))
 
 /** Reads the successors' rows, and all others only if a successor has been silent. */
-const readSuccessors = (tx: Attempt, peers: Peers, successors: ReadonlySet<string>): Effect.Effect<PeerSequences> => {
+const readSuccessors = (tx: Attempt, peers: Peers, successors: ReadonlySet<string>): Effect.Effect<PeerCheck> => {
   const reads = peers.map(([id]) => successors.has(id) ? readSequence(tx, id) : Effect.undefined)
   return Effect.flatMap(allReads(reads), (read) => {
     const isAnySilent = peers.some(([id, peer], index) =>
@@ -176,7 +173,7 @@ export class BackendHeartbeat {
   /** The id under which the store may have this layer's row. */
   #storedId: string | undefined
   /** Counts the writes of the row. Peers detect a write by a change of this number. */
-  #sequence = 0
+  #writeCount = 0
   /** Set while the row reports a wrong clock. */
   #clockWrongSinceMillis: number | undefined
   /** The time between heartbeats. It is `Infinity` while no tenant has a second host. */
@@ -207,7 +204,7 @@ export class BackendHeartbeat {
     })
   }
 
-  /** Runs the deletion of rows that name the id during a shutdown, and takes a new id unless it succeeds. */
+  /** Deletes the registration of a user that shuts down. If that fails, the heartbeat takes a new id (invariant 5). */
   withdraw(deletion: Effect.Effect<unknown, BackendError>): Effect.Effect<void> {
     return Effect.suspend(() => {
       let isDone = false
@@ -248,11 +245,11 @@ export class BackendHeartbeat {
   }
 
   /**
-   * Records a host that a user has found in its tenant, by its heartbeat id. `hasWritten` says that the host has just
-   * registered, which shows that it is live. `sequence` is from its heartbeat row, and must have been read before the
-   * peer could know of this layer.
+   * Records a host that a user has found in its tenant, by its heartbeat id. A host that has just registered is live.
+   * Any other is live once its row differs from `sequence`. That must have been read before the peer could know of this
+   * layer, so that the write with which the peer reacts counts as a change.
    */
-  observe(id: string, timeoutMillis: number, hasWritten: boolean, sequence: number | undefined): void {
+  observe(id: string, timeoutMillis: number, hasJustRegistered: boolean, sequence: number | undefined): void {
     const shortensInterval = timeoutMillis / HEARTBEATS_PER_TIMEOUT < this.#intervalMillis && this.#peers.size > 0
     const isNew = !this.knows(id)
     if (isNew) {
@@ -260,7 +257,7 @@ export class BackendHeartbeat {
       this.#peers.set(id, { isLive: false, silence, watch: undefined, hasFired: false })
     }
     const peer = this.#peers.get(id)
-    if (hasWritten && peer !== undefined && this.#isSuspect(id, peer)) {
+    if (hasJustRegistered && peer !== undefined && this.#isSuspect(id, peer)) {
       peer.isLive = true
       resetSilence(peer)
       for (const user of this.#users) user.onPeersRead?.()
@@ -407,13 +404,13 @@ export class BackendHeartbeat {
           if (hasFired.has(id)) peer.silence = observeSilence(undefined, UNREAD, millis, 0)
           return
         }
-        // A watch that has not fired shows that the row has been the same since the last heartbeat.
-        const known = before?.fingerprint === UNREAD && !hasFired.has(id)
+        // The last check may have had no `sequence` to remember. If the watch has not fired since, it was this one.
+        const baseline = before?.fingerprint === UNREAD && !hasFired.has(id)
           ? { ...before, fingerprint: sequence }
           : before
-        const hasWritten = known !== undefined && sequence !== 0 && sequence !== known.fingerprint
+        const hasWritten = baseline !== undefined && sequence !== 0 && sequence !== baseline.fingerprint
         if (hasWritten) peer.isLive = true
-        peer.silence = observeSilence(known, sequence, millis, this.#intervalMillis)
+        peer.silence = observeSilence(baseline, sequence, millis, this.#intervalMillis)
       })
       if (!isSteady) {
         for (const user of this.#users) user.onPeersRead?.()
@@ -428,10 +425,11 @@ export class BackendHeartbeat {
     const previous = this.#storedId
     if (previous !== undefined && previous !== id) rows.clear(tx, [Bytes.fromLatin1(previous)])
     this.#storedId = id
-    this.#sequence++
+    this.#writeCount++
     const cause = this.#clockWrongSinceMillis === undefined ? "queries" as const : "clock" as const
     const unready = sinceMillis === undefined ? undefined : { unready: { ...identifyProcess(), sinceMillis, cause } }
-    rows.set(tx, [Bytes.fromLatin1(id)], { sequence: this.#sequence, renewedMillis: tx.timeMillis, ...unready })
+    rows.set(tx, [Bytes.fromLatin1(id)], { sequence: this.#writeCount, renewedMillis: tx.timeMillis, ...unready })
+    // Tells the backend that another process probably watches this row.
     tx.isAwaited = this.#peers.size > 0
   }
 }

@@ -5,8 +5,9 @@
  *
  * Owner: the calling fiber. The end of the call closes the scope that the checks receive.
  *
- * 1. The layer is idle after `IDLE_ROUNDS` rounds without due work in which its backend has written nothing. Unrelated
- *    transactions can write all the time, so `MAX_IDLE_ROUNDS` rounds without due work suffice too.
+ * 1. One round without due work proves nothing, because a write can give work to a component that was just asked. The
+ *    layer is idle after `IDLE_ROUNDS` such rounds in a row in which its backend has written nothing. Unrelated
+ *    transactions can write all the time, so `IDLE_ROUNDS_DESPITE_WRITES` rounds suffice whatever was written.
  * 2. A failed round is repeated. At the timeout, the call fails if the last round has failed.
  * 3. No component is asked until the layer (`tenant.gate`) agrees with the store on whether the tenant is paused. A
  *    process that was frozen during `tenants resume` would otherwise report that nothing is due.
@@ -21,7 +22,7 @@ import { observeWrites } from "../transaction/storeWaits.ts"
 import { getIdleChecks, IDLE_ROUNDS, NOW, sleepLive } from "./idleChecks.ts"
 import type { TenantRuntime } from "./service.ts"
 
-const MAX_IDLE_ROUNDS = 10
+const IDLE_ROUNDS_DESPITE_WRITES = 10
 
 /** The delay between two rounds doubles up to this time while work is due, so that the checks do not slow that work. */
 const MAX_DELAY_MILLIS = 128
@@ -29,37 +30,36 @@ const MAX_DELAY_MILLIS = 128
 /** Returns the time of the next due work, or `Infinity`. At the timeout, that is the current time. */
 export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, timeoutMillis: number) {
   const clock = yield* Clock.Clock
-  let round: Result.Result<ReadonlyArray<number>, BackendError> = Result.succeed([])
+  let lastRound: Result.Result<ReadonlyArray<number>, BackendError> = Result.succeed([])
   let isGateCurrent = false
-  const askComponents = Effect.fnUntraced(function*(run: Scope.Scope) {
+  const askComponents = Effect.fnUntraced(function*(callScope: Scope.Scope) {
     isGateCurrent ||= yield* transact(tenant, tenant.gate.confirm)
     if (!isGateCurrent) return [NOW]
     const checks = getIdleChecks(tenant).filter((entry) => entry.tenant.instance === tenant.instance)
-    return yield* Effect.forEach(checks, ({ due }) => due(run), { concurrency: 16 })
+    return yield* Effect.forEach(checks, ({ due }) => due(callScope), { concurrency: 16 })
   })
-  const wait = Effect.fnUntraced(function*(run: Scope.Scope) {
+  const awaitIdle = Effect.fnUntraced(function*(callScope: Scope.Scope) {
     let delayMillis = 1
-    // The consecutive rounds without due work, and those that also had no write.
     let idleRounds = 0
-    let quietRounds = 0
+    let idleRoundsWithoutWrite = 0
     while (true) {
       const hasWritten = observeWrites(tenant.backend)
       yield* sleepLive(clock, delayMillis)
       // A layer that has stopped has no checks, and this transaction then fails with the reason.
       if (tenant.recovery.isStopped) yield* transact(tenant, Effect.void)
       yield* tenant.gate.requireClock
-      round = yield* Effect.result(askComponents(run))
-      const dueMillis = Result.isSuccess(round) ? Math.min(...round.success) : NOW
+      lastRound = yield* Effect.result(askComponents(callScope))
+      const dueMillis = Result.isSuccess(lastRound) ? Math.min(...lastRound.success) : NOW
       const isIdle = dueMillis > clock.currentTimeMillisUnsafe()
       idleRounds = isIdle ? idleRounds + 1 : 0
-      quietRounds = isIdle && !hasWritten() ? quietRounds + 1 : 0
-      if (quietRounds >= IDLE_ROUNDS || idleRounds >= MAX_IDLE_ROUNDS) return dueMillis
+      idleRoundsWithoutWrite = isIdle && !hasWritten() ? idleRoundsWithoutWrite + 1 : 0
+      if (idleRoundsWithoutWrite >= IDLE_ROUNDS || idleRounds >= IDLE_ROUNDS_DESPITE_WRITES) return dueMillis
       delayMillis = isIdle ? idleRounds : Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
     }
   })
   const timeout = Effect.flatMap(
     sleepLive(clock, timeoutMillis),
-    () => Effect.andThen(Effect.fromResult(round), clock.currentTimeMillis)
+    () => Effect.andThen(Effect.fromResult(lastRound), clock.currentTimeMillis)
   )
-  return yield* Effect.raceFirst(Effect.scopedWith(wait), timeout)
+  return yield* Effect.raceFirst(Effect.scopedWith(awaitIdle), timeout)
 })

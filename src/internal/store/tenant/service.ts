@@ -1,6 +1,7 @@
 /**
- * The `Tenant` service. It has two keys that resolve to the same object: the public `Tenant` exposes only the path, and the
- * internal `CurrentTenant` exposes the whole runtime.
+ * The `Tenant` service, through which all code finds its tenant's store and background work. Applications must not
+ * depend on those internals, so one object has two types: the public `Tenant` shows only the path, and the internal
+ * `CurrentTenant` shows the whole `TenantRuntime`.
  */
 import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
@@ -49,6 +50,7 @@ export interface TenantRuntime extends TransactionTarget {
   /** Brings the layer up to date after a restore or a failover, or stops it if its tenant is gone. */
   readonly recovery: Recovery
   readonly waitingRequests: WaitingRequests
+  /** Counts the attempts that have written, except periodic checks, so that loops can tell that the tenant is idle. */
   readonly writes: { count: number }
   /** The scope in which the tenant's background fibers run. It closes with the layer, or when `recovery` stops it. */
   readonly scope: Scope.Scope
@@ -62,7 +64,8 @@ export interface TenantRuntime extends TransactionTarget {
 export const CurrentTenant: Context.Service<Tenant, TenantRuntime> = Context.Service(Tenant.key)
 
 /**
- * A second key under which a tenant layer provides itself. Effect runs an HTTP handler with the services of the handler's
- * layer, whose `Tenant` hides that of the request. Such a layer is therefore built without this key.
+ * A further key, with which a proxy refuses a request of another tenant. Effect runs an HTTP handler with
+ * the services of its layer, whose `Tenant` hides that of the request. That layer is built without this key, so the
+ * request's tenant stays visible here.
  */
 export const ProvidedTenant = Context.Service<never, TenantRuntime>("effect-dgen/ProvidedTenant")

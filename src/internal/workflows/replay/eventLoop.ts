@@ -6,7 +6,7 @@
  * For example, the function calls the activity `charge`:
  *
  * - Its fiber calls `wait` with the event's key, `["step","charge",1]`. This opens a `Wait` of the kind `call`.
- * - The driver starts the activity, whose end is reported with `complete`.
+ * - The _driver_, the loop that commits and suspends the run, starts the activity, and `complete` reports its end.
  * - `record` gives the event its place in the order, by adding a _mark_ that the driver stores.
  * - `deliver` resumes the fiber, and `run` runs it until it waits again.
  *
@@ -26,9 +26,10 @@
  * 6. After `drop` has abandoned the run, every wait ends with interruption, and no mark is added. A loop that catches
  *    the interruption would spin, so waits block for good once there have been far more of them than the finalizers of
  *    the run can need.
- * 7. A wait is marked as awaited, which obliges every replay to open it, if it is open at a suspension, or at an event
- *    or a commit of another wait. So is a timer whose deadline is stored. A call that is the only open wait is not
- *    marked, because that would cost a commit, unless it is in `markedFirst`.
+ * 7. Changed code must not silently drop a wait that may have had an effect. An `awaited` mark therefore obliges every
+ *    replay to open the wait. A wait gets that mark if it is open at a suspension, or at an event or a commit of
+ *    another wait. So does a timer whose deadline is stored. A call that is the only open wait gets none, because that
+ *    would cost a commit, unless it is in `markedFirst`.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -53,7 +54,7 @@ const REPEAT_OPS = 100
 /** Number of waits that a dropped run may begin, for each event that it has received or awaited. */
 const DROPPED_WAITS_PER_EVENT = 20
 
-/** Orders unrecorded events. `ordinal` orders those of one millisecond. */
+/** When an event has happened, which orders it until it is recorded. `ordinal` orders those of one millisecond. */
 export interface Arrival {
   readonly at: number
   readonly ordinal?: number | undefined
@@ -134,7 +135,7 @@ export class EventLoop {
   readonly unstarted = new Set<Wait>()
   /** The calls that were opened with a stored result, until the driver takes them. */
   readonly withResult: Array<Wait> = []
-  /** The keys of the calls that start only once their mark is durable, so that every later run must reach them. */
+  /** The keys of the calls that start only after their `awaited` mark has committed, such as `compensable` requests. */
   readonly markedFirst = new Set<string>()
   /** Number of open waits of each kind. A wait that an earlier run has cancelled counts only under `cancelled`. */
   readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
@@ -148,17 +149,15 @@ export class EventLoop {
   #current: RecordedEvent = { id: "", index: -1, at: 0, isQueued: false }
   /** The index of the event after which the function has ended. */
   #endedAfter = Infinity
-  /** The open waits that have no mark. */
+  /** The open waits that still lack an `awaited` mark (invariant 7). */
   readonly #unmarked = new Set<Wait>()
-  /**
-   * The delivered events by key, and those among them that have decided a race: they have caused a wait's cancellation.
-   */
   readonly #delivered = new Map<string, RecordedEvent>()
+  /** The delivered events that have decided a race: they have caused the cancellation of a wait. */
   readonly #raceDeciders = new Set<RecordedEvent>()
-  readonly #generations = new Map<string, number>()
-  readonly #useCounts = new Map<string, number>()
-  readonly #arrivals = new Map<string, Arrival>()
-  readonly #deadlines = new Map<string, number>()
+  readonly #generationByKey = new Map<string, number>()
+  readonly #usesByName = new Map<string, number>()
+  readonly #signalArrivalByKey = new Map<string, Arrival>()
+  readonly #deadlineByKey = new Map<string, number>()
   readonly #deliverable = new SortedQueue<{ readonly index: number; readonly wait: Wait }>(
     (a, b) => a.index - b.index,
     ({ wait }) => wait.waiters.size > 0
@@ -218,8 +217,8 @@ export class EventLoop {
 
   /** Counts the uses of a name, from 1. */
   nextOrdinal(name: string): number {
-    const ordinal = (this.#useCounts.get(name) ?? 0) + 1
-    this.#useCounts.set(name, ordinal)
+    const ordinal = (this.#usesByName.get(name) ?? 0) + 1
+    this.#usesByName.set(name, ordinal)
     return ordinal
   }
 
@@ -231,13 +230,13 @@ export class EventLoop {
   /** Whether the function's next wait for an event has a mark, so that a replay must open it. */
   isMarked(key: string): boolean {
     const { awaited, cancelled, pending } = this.marks
-    return [pending, awaited, cancelled].some((ids) => ids.has(`${key}${this.#generations.get(key) ?? 0}`))
+    return [pending, awaited, cancelled].some((ids) => ids.has(`${key}${this.#generationByKey.get(key) ?? 0}`))
   }
 
   /** Returns the key of the activity that has received an event in any run, or awaits it. */
   activityOf(key: string): string | undefined {
-    const place = this.marks.noted.get(key)
-    return typeof place === "string" ? place : this.waits.get(unorderedWaitKey(key))?.within
+    const noted = this.marks.noted.get(key)
+    return typeof noted === "string" ? noted : this.waits.get(unorderedWaitKey(key))?.within
   }
 
   /**
@@ -249,7 +248,7 @@ export class EventLoop {
     this.marks.add(place === undefined ? [key, "noted"] : [key, "noted", place])
   }
 
-  /** Adds or moves a note on which two runs can disagree. Without `place`, it withdraws the note. */
+  /** Like `note`, but it replaces the note of an earlier run. Without `place`, it withdraws that note. */
   reviseNote(key: string, place: number | undefined): void {
     if (this.marks.noted.get(key) === place || this.isDropped) return
     this.marks.add(place === undefined ? [key, "discarded"] : [key, "noted", place])
@@ -285,17 +284,17 @@ export class EventLoop {
     this.marks.end = undefined
   }
 
-  // --- the world's side ---
+  // --- reports of signals, deadlines and ended calls ---
 
   /** Reports that a signal is complete, whether or not a fiber awaits it. */
   arrive(key: string, arrival: Arrival): void {
-    this.#arrivals.set(key, arrival)
+    this.#signalArrivalByKey.set(key, arrival)
     for (const wait of this.#waitsFor(key)) this.#signals.add({ at: arrival.at, ordinal: arrival.ordinal, wait })
   }
 
   setDeadline(key: string, at: number): void {
-    if (this.#deadlines.has(key)) return
-    this.#deadlines.set(key, at)
+    if (this.#deadlineByKey.has(key)) return
+    this.#deadlineByKey.set(key, at)
     for (const wait of this.#waitsFor(key)) this.#timers.add({ at, wait })
   }
 
@@ -340,7 +339,7 @@ export class EventLoop {
     return signal !== undefined && compareArrivals(signal, timer) <= 0 ? signal : timer
   }
 
-  /** Returns the mark that `record` would add after `earlier` others, for an event that is stored before it is recorded. */
+  /** Returns the mark that `record` would add, so that it can be stored first. `earlier` events come before it. */
   markOf(wait: Wait, nowMillis: number, earlier = 0): Mark {
     if (wait.within !== undefined) return [wait.key, "noted", wait.within]
     const at = Math.max(nowMillis, this.timeMillis)
@@ -486,7 +485,7 @@ export class EventLoop {
 
   #open(key: string, source: Source): Wait {
     const waitKey = toWaitKey(key, source)
-    const generation = this.#generations.get(waitKey) ?? 0
+    const generation = this.#generationByKey.get(waitKey) ?? 0
     const id = `${waitKey}${generation}`
     const recorded = this.marks.pending.get(id)
     const wait: Wait = {
@@ -505,8 +504,8 @@ export class EventLoop {
     this.marks.missing.delete(id)
     if (wait.wasCancelled) return wait
     if (wait.isOrdered && wait.kind !== "manual" && !wait.wasAwaited) this.#unmarked.add(wait)
-    const arrival = this.#arrivals.get(key)
-    const deadline = source.deadline ?? this.#deadlines.get(key)
+    const arrival = this.#signalArrivalByKey.get(key)
+    const deadline = source.deadline ?? this.#deadlineByKey.get(key)
     if (recorded !== undefined) this.#deliverable.add({ index: recorded.index, wait })
     else if (wait.kind === "call") {
       this.unstarted.add(wait)
@@ -516,7 +515,7 @@ export class EventLoop {
     return wait
   }
 
-  /** Returns the waiters. */
+  /** Removes a wait, and returns the callbacks that resume its fibers. */
   #close(wait: Wait): ReadonlyArray<(effect: Effect.Effect<void>) => void> {
     const waiters = [...wait.waiters]
     wait.waiters.clear()
@@ -532,7 +531,7 @@ export class EventLoop {
     this.#close(wait)
     const isCancellable = wait.isOrdered && wait.kind !== "manual" && !this.isDropped
     if (isCancellable) {
-      this.#generations.set(wait.key, wait.generation + 1)
+      this.#generationByKey.set(wait.key, wait.generation + 1)
       this.#raceDeciders.add(this.#current)
     }
     if (wait.wasCancelled) return

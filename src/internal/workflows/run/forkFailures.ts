@@ -14,7 +14,7 @@ interface FiberState {
   blockedOn?: object | undefined
 }
 
-/** Whether a fiber is blocked on `fiber`. A parallel combinator, such as `Effect.all`, blocks on a collection. */
+/** Whether the first fiber waits for `fiber`. A parallel combinator, such as `Effect.all`, blocks on a collection. */
 const isAwaiting = ({ blockedOn }: FiberState, fiber: unknown): boolean => {
   if (blockedOn instanceof Set) return blockedOn.has(fiber)
   if (Array.isArray(blockedOn)) return blockedOn.includes(fiber)
@@ -52,11 +52,12 @@ export class ForkFailures implements Supervisor {
     this.#fibers.delete(fiber)
     if (Exit.isSuccess(exit) || Cause.hasInterruptsOnly(exit.cause) || this.#isReplaying()) return
     const error = Cause.squash(exit.cause)
-    const isReceived = fiber === this.#root || (parent !== undefined && isAwaiting(parent, fiber))
-    // The same error may have been collected from a fork that was joined only after it had failed.
-    if (isReceived) this.causes.delete(error)
-    // Otherwise a defect is collected, but a typed error only if the parent waits for something else. A parent that is
-    // still running may pass the error on. So do races and streams, whose fibers have no parent.
+    const isAwaited = fiber === this.#root || (parent !== undefined && isAwaiting(parent, fiber))
+    // An awaited failure is not lost. It may be here already, from a fork that was joined only after it had failed.
+    if (isAwaited) this.causes.delete(error)
+    // A defect that nobody awaits is always collected. A typed error is often handled, so it counts only if the parent
+    // is blocked on something else. A running parent may be about to join the fiber. The fibers of races and streams
+    // have no parent, and those combinators pass the error on themselves.
     else if (Cause.hasDies(exit.cause) || (parent?.isBlocked && !Cause.isDone(error))) {
       this.causes.set(error, exit.cause)
     }

@@ -51,7 +51,9 @@ interface FailedAttempt {
   readonly position: number
   /** What tools show of the activity. */
   readonly report: FailingActivity
+  /** Whether the attempt ran inside another activity. */
   readonly isNested: boolean
+  /** It is `false` once the failure is logged, and for a nested attempt whose result was already stored. */
   needsLog: boolean
 }
 
@@ -76,12 +78,12 @@ export const countFailure = (
 })
 
 export class Retries {
-  /** Whether `failing` has ever had a value. Only then can a stored report of it be out of date. */
+  /** Whether this run has ever had a `failing` activity. Only then can what is stored for the tools be out of date. */
   hasHadFailing = false
   readonly #run: Run
   /** The activities whose latest attempt has failed, by name. */
   readonly #lastFailureByActivity = new Map<string, FailedAttempt>()
-  /** The failure that each retry is handling, and the index of the event before its latest wait, by the retry's name. */
+  /** For each `Activity.retry`: the failure that its latest backoff follows, and the history's position then. */
   readonly #backoffs = new Map<string, { readonly failed: FailedAttempt | undefined; readonly position: number }>()
   readonly #beingRetried = new Set<FailingActivity>()
   #lastFailure: FailedAttempt | undefined
@@ -95,7 +97,7 @@ export class Retries {
     return [...this.#beingRetried].sort((a, b) => b.failures - a.failures)[0]
   }
 
-  /** Counts an activity as being retried while `retry` runs. */
+  /** Shows the activity of `report` to the tools as being retried while `retry` runs, from its second failure on. */
   during<A, E, R>(report: FailingActivity | undefined, retry: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     if (report === undefined || report.failures < 2) return retry
     return withFinalizer((setFinalizer) => {
@@ -112,13 +114,13 @@ export class Retries {
 
   /** Wraps the wait for a step or a timer, which may be part of a backoff. */
   followBackoff<A>(name: string, wait: Effect.Effect<A>): Effect.Effect<A> {
-    const [, sleep, retryName, attempt] = BACKOFF.exec(name) ?? []
+    const [, sleepPrefix, retryName, attempt] = BACKOFF.exec(name) ?? []
     if (retryName === undefined) return wait
-    const failed = sleep === undefined
+    const failed = sleepPrefix === undefined
       ? this.#findFailure(retryName, Number(attempt))
       : this.#backoffs.get(retryName)?.failed
     this.#backoffs.set(retryName, { failed, position: this.#run.loop.position })
-    if (sleep !== undefined) this.#log(failed)
+    if (sleepPrefix !== undefined) this.#logRetried(failed)
     return this.during(failed?.report, wait)
   }
 
@@ -136,8 +138,8 @@ export class Retries {
       : undefined
     const isNewNested = isNested && history.get(["step", name, attempt]) === undefined
     this.#lastFailureByActivity.delete(name)
-    this.#log(previous)
-    const fail = (error: unknown) => {
+    this.#logRetried(previous)
+    const recordFailure = (error: unknown) => {
       const at = history.get(["step", name, attempt])?.at ?? loop.timeMillis
       const report = countFailure(name, error, at, previous?.report)
       const failed = { attempt, position: loop.position, report, isNested, needsLog: !isNested || isNewNested }
@@ -146,8 +148,8 @@ export class Retries {
       if (error !== CANCELLED || this.#lastFailure?.position !== loop.position) this.#lastFailure = failed
     }
     return Effect.onExitPrimitive(this.during(previous?.report, wait), (exit) => {
-      if (exit._tag === "Failure") fail(CANCELLED)
-      else if (exit.value._tag === "Failure") fail(Cause.squash(exit.value.cause))
+      if (exit._tag === "Failure") recordFailure(CANCELLED)
+      else if (exit.value._tag === "Failure") recordFailure(Cause.squash(exit.value.cause))
     })
   }
 
@@ -164,11 +166,11 @@ export class Retries {
     return [this.#lastFailureByActivity.get(retryName), latest].find((each) => each?.attempt === attempt)
   }
 
-  #log(failed: FailedAttempt | undefined): void {
+  #logRetried(failed: FailedAttempt | undefined): void {
     const { address, loop, services } = this.#run
     if (!failed?.needsLog || loop.isDropped) return
     failed.needsLog = false
-    // The end of a nested attempt is no event of the function.
+    // An earlier run has logged what this one replays. That does not apply to a nested attempt, which is no event.
     if (!failed.isNested && !loop.isPastHistory) return
     const { attempt, report: { error, name } } = failed
     const text = `${formatAddress(address)}: the activity "${name}" failed on attempt ${attempt} and will be retried`

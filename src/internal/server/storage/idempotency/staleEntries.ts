@@ -1,9 +1,12 @@
 /**
- * Erases what killed servers have left in their definition's expiry index. A kill deletes a server's idempotency records
- * with one range. Their entries lie elsewhere and stay until they are due, and each names the tuid and the key.
+ * Erases the ids (tuids) and idempotency keys of deleted servers for a purge, because they can be personal data.
  *
- * The index is ordered by shard and time. The tuids under a prefix can be in any shard, and nothing lists those of
- * earlier kills, so the whole index is read.
+ * A server stores a _record_ for each idempotency key that it remembers. An _entry_ in the definition's expiry index
+ * says when to delete that record, and contains the tuid and the key. Deleting (killing) a server clears its records,
+ * but their entries would stay until they are due. Those are the _stale_ entries.
+ *
+ * The index is ordered by shard and time, not by tuid, and nothing lists the servers that were killed earlier. The
+ * whole index is therefore read.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
@@ -26,13 +29,13 @@ const ENTRIES_PER_PAGE = 5_000
 /** Maximum number of entries that one transaction deletes. */
 const ENTRIES_PER_BATCH = 1_000
 
-/** Reads a page of the index. Returns its entries under the prefix, and the key at which the next page begins. */
+/** Reads a page of the index. Returns its entries whose tuid begins with `prefix`, and the next page's first key. */
 const readPage = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix: Tuple.Tuple, from?: Uint8Array) {
   const index = Expiries.in(tx.prefix, [name])
   const { begin, end } = index.bounds({ begin: from })
   const limit = tx.pageSize(ENTRIES_PER_PAGE)
   const stored = yield* tx.getRange(begin, end, { limit, snapshot: true })
-  // Decoding every key would take longer than reading it. The last byte terminates the nested tuple.
+  // Decoding every key is slow, so a search for the prefix's bytes comes first, without the byte that ends a tuple.
   const tuidStart = Bytes.toLatin1(Tuple.pack([prefix]).subarray(0, -1))
   const candidates = index.decode(stored.filter(({ key }) => Bytes.toLatin1(key).includes(tuidStart)))
   const packedPrefix = Tuple.pack(prefix)
@@ -43,17 +46,17 @@ const readPage = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix: 
 })
 
 /** A message can have created the server again. Its new records keep their entries, or they would never expire. */
-const clearIfStale = (tx: Attempt, name: string, { key: entry, rawKey }: ExpiryRow): Effect.Effect<void> => {
-  const [, expiryMillis, tuid, key] = entry!
-  // A kill deletes the expiry alarm itself.
-  if (key === EXPIRY_ALARM) return Effect.void
+const clearIfStale = (tx: Attempt, name: string, { key, rawKey }: ExpiryRow): Effect.Effect<void> => {
+  const [, expiryMillis, tuid, idempotencyKey] = key!
+  // This special entry stands for no record, and a kill deletes it.
+  if (idempotencyKey === EXPIRY_ALARM) return Effect.void
   const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: false })
-  return Effect.mapEager(readIndexed(tx, keys, key, expiryMillis), (record) => {
+  return Effect.mapEager(readIndexed(tx, keys, idempotencyKey, expiryMillis), (record) => {
     if (record === undefined) tx.clear(rawKey)
   })
 }
 
-/** Deletes the entries that have no record, for all tuids under a prefix. */
+/** Deletes the entries that have no record, for all tuids that begin with `prefix`. `name` is the definition's. */
 export const eraseStaleEntries = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   name: string,

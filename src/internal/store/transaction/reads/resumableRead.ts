@@ -7,11 +7,11 @@
  *
  * 1. A retry uses earlier pages and results only if `reader.identity` is the same, and so is `tx.epoch`, which a
  *    restore or a failover changes. The caller guarantees that the range then has the same rows.
- * 2. The size of a row is not known before it arrives. A page has at most twice as many rows as the one before, and
- *    only as many as fit in `PAGE_BYTES` if they are alike. On a remote store each attempt begins with `MIN_ROWS`, and
- *    so does any attempt after one that has read nothing.
- * 3. Each page restores the transaction's time limit for retries, so a slow link only makes it take longer. A read that
- *    had to start again does not, because that could go on forever.
+ * 2. A page must arrive within one attempt, but the size of its rows is not known in advance. So a page has at most
+ *    twice as many rows as the one before, and only as many as would fit in `PAGE_BYTES` at that page's row size. An
+ *    attempt begins with `MIN_ROWS` if the store is remote, or if the previous attempt has received no page.
+ * 3. A transaction gives up when its retries have taken too long. Each page resets that time (`spentMillis`), so a slow
+ *    link cannot fail the read. A read that has had to discard its pages (1) resets nothing, or it might never end.
  */
 import * as Effect from "effect/Effect"
 import type { KeyRange, KeyValue } from "../../../../Backend.ts"
@@ -32,6 +32,7 @@ export interface RangeReader<A, E> {
 
 interface Progress<A> {
   readonly identity: ReadonlyArray<unknown>
+  /** Whether the pages of an earlier attempt were discarded, because the identity has changed. */
   readonly isRestarted: boolean
   rows: ReadonlyArray<KeyValue>
   /** The number of rows of the next page. */
@@ -46,17 +47,18 @@ export const readResumably = Effect.fnUntraced(function*<A, E>(
   reader: RangeReader<A, E>,
   mayResume = true
 ): Effect.fn.Return<A, E> {
-  const id = toLatin1(begin)
+  const rangeKey = toLatin1(begin)
   const identity = [tx.epoch, ...reader.identity]
+  // `tx.history` is what all attempts of the transaction share.
   const history = mayResume ? tx.history : undefined
   if (history !== undefined) history.retained ??= new Map()
-  const retained = history?.retained
-  const earlier = retained?.get(id) as Progress<A> | undefined
+  const progressByRange = history?.retained
+  const earlier = progressByRange?.get(rangeKey) as Progress<A> | undefined
   // The copy keeps concurrent reads of one attempt apart.
   const progress: Progress<A> = identity.every((part, i) => part === earlier?.identity[i])
     ? { ...earlier! }
     : { identity, isRestarted: earlier !== undefined, rows: [], limit: MAX_ROWS }
-  retained?.set(id, progress)
+  progressByRange?.set(rangeKey, progress)
   if (progress.result !== undefined) return progress.result
   let limit = tx.keyspace.backend.isRemote ? MIN_ROWS : progress.limit
   // If this attempt ends before its first page arrives, the next one begins with the smallest page.
