@@ -4,9 +4,9 @@
  * hint, whose loss costs only time. Its size does not depend on the number of keys.
  *
  * - To serve the keys in turn, it remembers where the last claim stopped. A claim walks over _markers_, the rows that
- *   say that a key may have due jobs. Each priority of each _lane_ (such as new or retried jobs) has its own list of
- *   markers, a `Level`, and so its own _position_.
- * - To avoid conflicts, it adapts `spread` and `removals`.
+ *   say that a key may have due jobs. There is one list of markers (a `Level`) for each priority in each lane, such as
+ *   the new or the retried jobs, so there is one position for each list.
+ * - After conflicts, claims choose among more jobs (`spread`), and delete fewer markers (`removals`).
  *
  * Owner: the job type's runtime.
  */
@@ -15,13 +15,11 @@ import type { Lane } from "../definition/lanes.ts"
 import type { Level } from "../definition/layout.ts"
 import { sameConcurrencyKey } from "../definition/model.ts"
 
-/** The least and the most batches over which conflicting processes spread their claims. */
+/** The bounds of `spread` after a conflict with another process. */
 const MIN_SPREAD = 4
 const MAX_SPREAD = 64
 
-/**
- * The bounds of `removals`. It is rounded down for use, and takes three successful claims to grow from 1/3 to above 1.
- */
+/** The bounds of `removals`. It is rounded down, so the minimum stops deletions for three successful claims. */
 const MIN_REMOVALS = 1 / 3
 const MAX_REMOVALS = 1_000
 
@@ -43,18 +41,18 @@ export class ClaimHistory {
    * adds a job to that key, so the number falls after a conflict, even below one, and then recovers.
    */
   removals = MAX_REMOVALS
-  /** The number of jobs that other processes have ever claimed, plus a constant, as last read. */
+  /** The stored count of all claimed jobs minus those claimed here. A change shows that another process claims too. */
   remoteClaims: number | undefined
   /** The positions that the latest claim has left, from which the next one probably reads. */
   recentPositions: ReadonlyArray<Uint8Array> = []
-  /** Whether a claim has conflicted since `remoteClaims` was read. */
+  /** Whether a claim has chosen jobs and then lost them in a conflict, since `remoteClaims` was read. */
   hasLost = false
   /** Whether the latest claim found more concurrency keys that had become due than it could write markers for. */
   hasDueMarkers = false
   /**
-   * Claims skip a key that is at its limit (a _hold_). Application versions with different limits could undo each
-   * other's holds in a busy loop. So this is when a claim last ended another version's holds, and the next must wait
-   * before it does. The start of a job resets it.
+   * When a claim last unblocked keys that an application version with other limits had blocked as full ("held"). The
+   * next claims wait before they do so again, or the two versions could block and unblock a key in a busy loop.
+   * Claiming a job resets it.
    */
   foreignHoldsEndedMillis = -Infinity
   #jobsClaimedHere = 0
@@ -89,8 +87,8 @@ export class ClaimHistory {
    * conflicted, the next claims keep out of their way. A conflict with a transaction that adds jobs must not have that
    * effect, because one process alone claims in exact order.
    */
-  recordTotal(claims: number): void {
-    const remoteClaims = claims - this.#jobsClaimedHere
+  recordTotal(totalClaimed: number): void {
+    const remoteClaims = totalClaimed - this.#jobsClaimedHere
     if (this.hasLost && remoteClaims !== (this.remoteClaims ?? remoteClaims)) {
       this.spread = this.nextSpread
       this.#positions.clear()
@@ -100,7 +98,7 @@ export class ClaimHistory {
     this.hasLost = false
   }
 
-  /** Records the conflict of an attempt that has removed markers. */
+  /** Lowers `removals` after the conflict of an attempt that has deleted markers. */
   recordLostRemovals(): void {
     this.removals = Math.max(MIN_REMOVALS, this.removals / 4)
   }

@@ -1,6 +1,6 @@
 /**
- * Records which jobs keep failing without progress. By default a job is retried forever, so it is never dead, and it is
- * never overdue either.
+ * Records which jobs keep failing without progress, so that the admin tools can report them. Nothing else would show
+ * such a job: by default it is retried forever, so it never becomes dead, and each of its retries starts on time.
  *
  * A job is _failing_ if an attempt fails an hour or more after an earlier one, and both have left the same data. A job
  * that saves "10 %" in every attempt is therefore failing, and an import that saves a later page each time is not.

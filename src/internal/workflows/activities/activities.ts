@@ -178,7 +178,7 @@ const stageFirstAttempt = ({ history, now }: Run, name: string, isCompensable: b
  *   rollback that cures it. There, no repetition and no further attempt runs once the provider may have forgotten the
  *   activity's idempotency key.
  */
-const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
+const repeatOnTemporaryFailure = Effect.fnUntraced(function*<A, E, R>(
   run: Run,
   activity: Activity.Any & Exits.ExitSchemas,
   execute: Effect.Effect<A, E, R>
@@ -230,7 +230,7 @@ const executeEncoded = <E>(
   activity: Activity.Any & Exits.ExitSchemas,
   execute: Effect.Effect<unknown, E>
 ) =>
-  Effect.matchEffect(obeyRetryErrors(run, activity, execute), {
+  Effect.matchEffect(repeatOnTemporaryFailure(run, activity, execute), {
     onFailure: (error) =>
       Effect.flatMap(Effect.orDie(Values.encodeValue(subject, activity.errorSchema, error)), (json) =>
         Effect.fail(json as Schema.Json)),
@@ -258,9 +258,9 @@ export const executeActivity = Effect.fnUntraced(function*(
   const context = yield* Effect.context<WorkflowInstance>()
   const finalizer = Context.get(context, CurrentFinalizer)
   if (finalizer !== undefined) finalizer.firstActivity ??= formatAttempt(name, attempt)
-  const { interrupted, workflow: annotated } = Context.get(context, WorkflowInstance)
+  const { interrupted, workflow: callersWorkflow } = Context.get(context, WorkflowInstance)
   // A finalizer handles the errors of its activities itself, and an operator cannot retry from one of them.
-  const workflow = finalizer === undefined ? annotated : withoutSuspension(annotated)
+  const workflow = finalizer === undefined ? callersWorkflow : withoutSuspension(callersWorkflow)
   const body = Effect.suspend(() => {
     // The attempt gets its `own` workflow instance, whose scope holds the compensations and finalizers that it adds.
     const own = Object.assign(makeInstance(run), { interrupted, workflow })
@@ -285,8 +285,8 @@ export const executeActivity = Effect.fnUntraced(function*(
       Workflow.intoResult(Effect.onExit(encoded, beforeClose)),
       () => run.finalizers.holdIfDead(ownFinalizers)
     )
-    // Converts the result to the value of the step. A suspension is passed on instead.
-    const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
+    // A suspension is passed on, and not stored.
+    const toStepValue = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
       if (result._tag === "Suspended") {
         const redacted = hasEncodedError ? redactCause(subject, activity, result) : Effect.succeed(result)
         return Effect.andThen(releaseInstance(run, own), redacted)
@@ -296,21 +296,21 @@ export const executeActivity = Effect.fnUntraced(function*(
     }
     // `provideContext` would copy the whole context.
     const provided = Effect.provideService(Effect.provideService(result, WorkflowInstance, own), CurrentKeyScope, keys)
-    return Effect.uninterruptibleMask((restore) => Effect.flatMap(restore(provided), store))
+    return Effect.uninterruptibleMask((restore) => Effect.flatMap(restore(provided), toStepValue))
   })
   const isParentSpanReplayed = isSilent(context)
-  const reported = run.owner.reportActivity(run, isParentSpanReplayed ? Effect.withSpan(body, name) : body)
+  const shownToTools = run.owner.reportActivity(run, isParentSpanReplayed ? Effect.withSpan(body, name) : body)
   const workClass = attempt > 1 ? "retry" : "background"
   const scheduled = Effect.provideService(
-    Effect.andThen(yieldInHandler("starts"), reported),
+    Effect.andThen(yieldInHandler("starts"), shownToTools),
     CurrentWorkClass,
     workClass
   )
   // A provider forgets idempotency keys, so a repetition is safe only for a while. The time of the first attempt is
-  // therefore stored for a finalizer's activity, and for a `compensable` request.
+  // therefore stored for a finalizer's activity, and for a `compensable` request, which adds itself to `markedFirst`.
   const isCompensable = finalizer === undefined && run.loop.markedFirst.has(toEventKey(path))
-  const storesStart = finalizer === undefined ? isCompensable : reliesOnKey(activity)
-  const prepare = storesStart ? () => stageFirstAttempt(run, name, isCompensable) : undefined
+  const storesFirstAttemptTime = finalizer === undefined ? isCompensable : reliesOnKey(activity)
+  const prepare = storesFirstAttemptTime ? () => stageFirstAttempt(run, name, isCompensable) : undefined
   const call = run.calls.perform(frame.call, path, scheduled, prepare)
   const isInFunction = frame.call === undefined && finalizer === undefined
   // If the function fails meanwhile, a transactional activity is interrupted, or it could commit during compensations.

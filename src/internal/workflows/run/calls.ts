@@ -1,8 +1,8 @@
 /**
- * Runs the side effects of a workflow's function and stores their results, so that a replay does not repeat them. These
- * _calls_ are its activities, and operations such as a poll. Each runs in a fiber of its own. Its result becomes an
- * _entry_ of the history, which for an activity is also called a _step_. The run's driver then delivers the call's end
- * to the function as an event. A call that no fiber awaits any more, as after a timeout, is _cancelled_.
+ * Runs the side effects of a workflow's function and stores their results, so that a replay does not repeat them. Here,
+ * a _call_ is one such side effect: an activity, or an operation such as a poll. It runs in a fiber of its own, and is
+ * cancelled if nothing awaits it any more, as after a timeout. Otherwise its result is stored in the history, and the
+ * run's driver then delivers it to the function as an event.
  *
  * A transactional activity could commit a debit just as its timeout fires, and the function would go on as if nothing
  * was debited. It therefore commits only with the driver's permission, the _commit grant_, during which the driver
@@ -10,9 +10,9 @@
  *
  * Owner: the run. A call's fiber is interrupted when the call is cancelled or the run is dropped.
  *
- * 1. A call's entry commits with its mark (its place among the events), before the call is delivered. The caller reads
- *    the stored form, so a first run and a replay behave alike.
- * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
+ * 1. A call's result (an `Entry`) commits with its mark (its place among the events), before it is delivered. The
+ *    caller reads the stored form, so a first run and a replay behave alike.
+ * 2. A call whose result is stored does not start, unless it follows a cancelled call of the same name.
  * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the
  *    commit grant. The driver then waits for the commit, and delivers the result next, so no event cancels a call whose
  *    transaction has committed. An enclosing activity can cancel it at any time. The call then keeps the commit grant
@@ -135,7 +135,10 @@ export class Calls {
     })
   }
 
-  /** Adds an idempotent `body`, of about `bytes` in size, to the run's next commit. Only its mark is recorded. */
+  /**
+   * Performs a write without a result, such as a signal to another execution, as part of the run's next commit. `body`
+   * must be idempotent, and writes about `bytes`. The history gets only its mark.
+   */
   stage(caller: Call | undefined, path: Path, bytes: number, body: (tx: Attempt) => Effect.Effect<void>) {
     const { history, loop } = this.#run
     return this.#wait(path, {
@@ -148,9 +151,9 @@ export class Calls {
   }
 
   /**
-   * Runs a transactional activity: commits the value that `produce` returns together with its writes, unless the step
-   * exists. Returns the step. `activitySql` passes a `transactor`, which commits in the application's SQL transaction
-   * instead, and must itself check that the step is new.
+   * Runs a transactional activity: commits the writes of `produce` together with its result (the step), unless that is
+   * already stored. Returns the step. `activitySql` passes a `transactor`, which commits in the application's SQL
+   * transaction instead, and must itself check that the step is new.
    */
   transact<E>(
     call: Call,
@@ -166,12 +169,13 @@ export class Calls {
     const endsCall = call.wait.key === toEventKey(path)
     const granted = Latch.makeUnsafe(false)
     const ended = Latch.makeUnsafe(false)
-    let commitGrant: { readonly path: Path; readonly mark: Mark } | undefined
-    const grant: Effect.Effect<void> = Effect.suspend(() => {
-      this.commitRequests.delete(grant)
+    // Set once the driver has granted the commit: the call's mark, and the row in which to store it.
+    let grantedMark: { readonly path: Path; readonly mark: Mark } | undefined
+    const grantAndAwaitCommit: Effect.Effect<void> = Effect.suspend(() => {
+      this.commitRequests.delete(grantAndAwaitCommit)
       // A cancelled call may still be rolling back.
       if (!this.open.has(call)) return Effect.void
-      commitGrant = { path: history.nextMarkRow(), mark: loop.markOf(call.wait, run.now) }
+      grantedMark = { path: history.nextMarkRow(), mark: loop.markOf(call.wait, run.now) }
       return Effect.andThen(granted.open, ended.await)
     })
     let value: unknown
@@ -188,13 +192,13 @@ export class Calls {
         prepare: (existing) =>
           Effect.flatMap(existing ? Effect.void : produce, (produced) => {
             value = produced
-            if (commitGrant === undefined) this.commitRequests.add(grant)
+            if (grantedMark === undefined) this.commitRequests.add(grantAndAwaitCommit)
             run.onChange()
             return granted.await
           }),
         write: (tx, existing) => {
           const at = tx.timeMillis
-          if (endsCall) writeEntry(tx, history.keyOf(commitGrant!.path), { at, value: [commitGrant!.mark] })
+          if (endsCall) writeEntry(tx, history.keyOf(grantedMark!.path), { at, value: [grantedMark!.mark] })
           if (existing) return Effect.succeed(existing)
           const counted = this.#countStep(tx, run.lease)
           return Effect.as(counted, writeEntry(tx, key, { at, startedAt, isTransaction: true, value }))
@@ -203,17 +207,17 @@ export class Calls {
     ).pipe(
       Effect.map((entry) => {
         history.remember(path, entry)
-        if (endsCall) loop.record([{ wait: call.wait, at: entry.at }], run.now, commitGrant!.mark)
+        if (endsCall) loop.record([{ wait: call.wait, at: entry.at }], run.now, grantedMark!.mark)
         return entry
       }),
       // `lease.fence` changes the job's row, so that a commit that is still under way fails. A `transactor` has its own
       // way to do that.
       Effect.onInterrupt(() => {
-        const mayStillCommit = commitGrant !== undefined && transactor === undefined
+        const mayStillCommit = grantedMark !== undefined && transactor === undefined
         return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void
       }),
       Effect.ensuring(Effect.suspend(() => {
-        this.commitRequests.delete(grant)
+        this.commitRequests.delete(grantAndAwaitCommit)
         run.onChange()
         return ended.open
       })),
@@ -291,6 +295,7 @@ export class Calls {
       value = Exit.isSuccess(exit) ? exit.value ?? null : toFailure(exit)
       if (isInstanceOf(value, Workflow.Suspended)) call.suspended = value
       else run.loop.complete(wait, run.now)
+      // An activity that fails under `SuspendOnFailure` stores no result, so an operator's retry needs this note.
       if (call.suspended?.failed) run.loop.note(wait.key, wait.within)
       run.onChange()
     })

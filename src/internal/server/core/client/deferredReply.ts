@@ -1,5 +1,6 @@
 /**
- * Deferred replies. A call handler returns `noReply` and stores its `from`, and a later transaction sends the reply.
+ * Answers a call after its handler has returned, as when the answer depends on a later message. The handler returns
+ * `noReply` and stores `from`, the caller's address, with which any later transaction can reply.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -43,5 +44,6 @@ export const replyTo = Effect.fnUntraced(function*(definition: Definition, from:
   yield* replyIfWaiting(keys, tx, caller, bytes)
   const { idempotencyKey: key, messageId, tag } = from
   if (key === undefined || messageId === undefined) return
+  // Stores the reply under the call's idempotency key, so that a repeated call gets it too.
   yield* complete(tx, definition, keys, { key, messageId, tag, reply: bytes })
 })

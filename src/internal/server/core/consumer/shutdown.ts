@@ -1,5 +1,7 @@
 /**
- * Shuts down a handle in bounded time, regardless of what its handlers do.
+ * Shuts down a server's _handle_, the object through which this process runs and calls it. The stored state and queue
+ * stay. Running side effects get time to finish, but one that hangs must not keep the process from exiting, so every
+ * wait has a limit. The other functions let a caller learn of the stop, instead of waiting for a reply in vain.
  *
  * Owner: the fiber that requests the shutdown waits for it. A detached fiber times the grace period and ends early if
  * no work is in flight.
@@ -47,7 +49,10 @@ export const onServerEnd = (server: ServerInstance): CancelSignal<ReturnType<typ
   return () => listeners.remove(node)
 }
 
-/** Waits until a handle stops, and returns its error. It yields, so that the waiter does not run in the middle of the stop. */
+/**
+ * Waits until a handle stops. It is for the code that started the server, so its error can quote a message
+ * (`ownerReason`). It yields, so that the waiter does not run in the middle of the stop.
+ */
 export const awaitStop = (server: ServerInstance) =>
   Effect.flatMap(Deferred.await(server.ended), (end) => {
     const error = toStopError(server, { ...end, reason: end.ownerReason ?? end.reason })
@@ -58,6 +63,7 @@ export const awaitStop = (server: ServerInstance) =>
 export const failWithStop = (server: ServerInstance) =>
   Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
 
+/** Runs `effect`, but fails with the handle's error as soon as `onServerEnd` fires. */
 export const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
   withCancellation(effect, onServerEnd(server))
 

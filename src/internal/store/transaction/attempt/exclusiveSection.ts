@@ -2,7 +2,8 @@
  * Runs a part of a transaction that can be undone on its own, even if other fibers use the same transaction.
  *
  * It prevents this sequence: a `callTx` creates a savepoint and waits for a read, another fiber of the transaction
- * writes a key, the call fails, and its rollback also undoes the other fiber's write.
+ * writes a key, the call fails, and its rollback also undoes the other fiber's write. The fibers of a body or a
+ * handler share one scheduler, which can pause (_park_) them all. The section runs meanwhile, in its own fiber.
  *
  * Owner: the calling fiber, which waits for the section's fiber.
  *
@@ -11,10 +12,10 @@
  * 2. By default, a section that fails or is interrupted is rolled back before any other fiber continues. Its read
  *    conflicts remain.
  * 3. The caller continues first, so a timeout around a section that has succeeded does not fire.
- * 4. A fiber that outlives `scheduler.root`, the fiber of the body or handler that forked it, cannot start a section,
- *    because the code that continues after the root would not be parked.
- * 5. The wait for the section says what it is blocked on, so that a handler's guard allows it
- *    (`base/runtime/asyncGuard.ts`).
+ * 4. A forked fiber cannot start a section after its body or handler (`scheduler.root`) has returned. The code that
+ *    runs next does not use that scheduler, so it would not be parked.
+ * 5. A handler may not use a plain `Effect.callback`, which could start a request (`base/runtime/asyncGuard.ts`). The
+ *    wait for the section therefore sets `blockedOn`, which marks it as harmless.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -23,7 +24,7 @@ import * as Scheduler from "effect/Scheduler"
 import type { CountingScheduler } from "../../../base/scheduling/countingScheduler.ts"
 import type { Attempt } from "./attempt.ts"
 
-/** Runs `section` in `context` while the fibers of `scheduler` are parked. With `"keep"`, it needs no savepoint. */
+/** Runs `section` while the fibers of `scheduler` are parked. With `"keep"`, the writes of a failed section stay. */
 export const exclusiveSection = <A, E, R>(
   tx: Attempt,
   scheduler: CountingScheduler,
