@@ -3,20 +3,20 @@
  * reads whether the type is paused and how many jobs its limits allow, lets a scan (`scan.ts`) start that many, and
  * tells the caller what to wait for before it tries again.
  *
- * Each concurrency key has its own queue. So that a claim need not read them all, a queue that may have a due job has a
- * stored _marker_. A key whose jobs are delayed, or that is at a limit, loses its marker, and a later claim _restores_
- * the marker when the time has come (`storage/readyKeys.ts`).
+ * Each concurrency key has its own queue, and there can be too many to read. A claim therefore reads only the queues
+ * that have a _marker_, a row that says that they may have a due job. A key whose jobs are delayed, or that is at a
+ * limit, loses its marker, and a later claim restores the marker when the time has come (`storage/readyKeys.ts`).
  *
  * Owner: the calling fiber owns its transaction and its reservations, and clears the reservations on every exit path.
  *
- * 1. A claim _reserves_ its candidates in memory, and the other fibers of the process skip them. After a conflict with
- *    another process, a claim starts at a random concurrency key, and at a random one of the first batches of each
- *    queue, so that the processes choose different jobs.
- * 2. A caller that finds no job does not poll. It waits until the "pending" key, which producers write, differs from
- *    the value read in the same transaction as the queues. A job that commits just before the wait begins therefore
- *    ends it at once. The wait also ends when the wall clock reaches the next due time, even if the clock is adjusted.
- *    At `maxRunning`, the caller waits for the "changed" key instead. That key changes whenever a job stops running,
- *    even in a process that does not know the limit.
+ * 1. Two claims of one job conflict. A claim therefore _reserves_ its candidates in memory, and the other fibers of the
+ *    process skip them. After a conflict with another process, a claim starts at a random concurrency key, and at a
+ *    random place near the head of each queue, so that the processes choose different jobs.
+ * 2. A caller that finds no job does not poll. It waits for a change of the key that producers write (`pendingWatch`).
+ *    It has read that key together with the queues, so it misses no job that commits just before the wait begins. The
+ *    wait also ends when the wall clock reaches the next due time, even if the clock is adjusted. At `maxRunning`, the
+ *    caller waits for `changedWatch` instead, which changes whenever a job stops running, even in a process that does
+ *    not know the limit.
  * 3. One claim restores a limited number of markers. If more are due (`hasDueMarkers`), further claims restore them
  *    even while the worker has no room for a job. Otherwise, a key's delayed job would go unseen until enough jobs of
  *    other keys had ended to trigger those claims.
@@ -70,7 +70,7 @@ export type ScanEnd = Pick<ClaimResult, "nextDueAt" | "observed" | "watch">
 
 /**
  * Returns whether to read the counter of all claimed jobs. It shows whether other processes claim too, and so whether a
- * conflict was with another worker or only with a producer.
+ * recent conflict (`hasLost`) was with another worker or only with a producer.
  */
 const needsClaimedCount = ({ claims }: JobTypeRuntime, request: ClaimRequest): boolean =>
   request.countsRemoteClaims === true || claims.hasLost || claims.remoteClaims === undefined
@@ -108,7 +108,7 @@ export const prefetchClaim = (
   })
 
 /**
- * Reads the number of running jobs, the "changed" watch key and the recent starts, as far as the type's limits need
+ * Reads the number of running jobs, the key of `changedWatch` and the recent starts, as far as the type's limits need
  * them. The count is a snapshot read: a run that ends meanwhile only makes it too high, which is safe.
  */
 const readTypeLimits = (
@@ -136,9 +136,9 @@ const restoreMarkers = (jobScope: JobScope, { claims }: JobTypeRuntime, request:
   const { onCommit, timeMillis } = jobScope.tx
   // A clock that has been set back must not lengthen the wait.
   const endedMillis = claims.foreignHoldsEndedMillis <= timeMillis ? claims.foreignHoldsEndedMillis : -Infinity
-  const foreignFromMillis = hasRoom ? endedMillis + ReadyKeys.FOREIGN_HOLDS_DELAY_MILLIS : Infinity
+  const mayEndForeignAtMillis = hasRoom ? endedMillis + ReadyKeys.FOREIGN_HOLDS_DELAY_MILLIS : Infinity
   return Effect.map(
-    ReadyKeys.restoreDueMarkers(jobScope, request.maxScheduledTime ?? -Infinity, request.limit, foreignFromMillis),
+    ReadyKeys.restoreDueMarkers(jobScope, request.maxScheduledTime ?? -Infinity, request.limit, mayEndForeignAtMillis),
     ({ hasEndedForeign, nextMillis }) => {
       claims.hasDueMarkers = nextMillis <= timeMillis
       if (hasEndedForeign) onCommit.push(() => claims.foreignHoldsEndedMillis = timeMillis)
@@ -159,13 +159,13 @@ export const claimJobs = Effect.fnUntraced(function*(
   const jobScope: JobScope = { model, tx, keys }
   const unkeyed = new QueueVisit(jobScope, undefined, request.maxScheduledTime)
   const pageRows = firstPageRows(runtime, request.limit)
-  // The wake-ups that follow this call are not missed, so it precedes all reads.
-  const observe = runtime.pendingWatch.beginRead(Settings.keyOf(jobScope))
+  // This precedes all reads, because only the wake-ups after it can end the caller's wait.
+  const readPendingWatch = runtime.pendingWatch.beginRead(Settings.keyOf(jobScope))
   // These reads only fill the attempt's cache, so that the reads below share one round trip.
   yield* allReads([prefetchClaim(jobScope, runtime, request), readTypeLimits(jobScope, runtime, model)])
   const [settings, observed, isOpen] = yield* allReads([
     Settings.read(jobScope),
-    observe(tx),
+    readPendingWatch(tx),
     runtime.tenant.gate.isOpenIn(tx)
   ])
   if (needsClaimedCount(runtime, request)) {
@@ -176,7 +176,7 @@ export const claimJobs = Effect.fnUntraced(function*(
   // The gate is closed while the whole tenant has stopped work.
   const isPaused = settings.isPaused || !isOpen
   const mayBeLimited = Settings.mayBeLimited(model, settings, true)
-  const empty: ClaimResult = {
+  const noJobs: ClaimResult = {
     jobs: [],
     watch: runtime.pendingWatch,
     observed,
@@ -190,14 +190,14 @@ export const claimJobs = Effect.fnUntraced(function*(
   }
   // Under a limit, no jobs are claimed ahead of a free handler, because they would count towards it without running.
   const wanted = request.limit - (mayBeLimited ? request.prefetched ?? 0 : 0)
-  if (isPaused) return empty
+  if (isPaused) return noJobs
   const { hasDueMarkers } = claims
-  if (wanted <= 0 && !hasDueMarkers) return { ...empty, hasMore: request.limit > 0 }
+  if (wanted <= 0 && !hasDueMarkers) return { ...noJobs, hasMore: request.limit > 0 }
   const [running, observedChange, recentStarts] = yield* readTypeLimits(jobScope, runtime, settings)
   if (hasDueMarkers && (wanted <= 0 || running >= maxRunning)) {
-    return yield* Effect.as(restoreMarkers(jobScope, runtime, request, false), { ...empty, hasMore: true })
+    return yield* Effect.as(restoreMarkers(jobScope, runtime, request, false), { ...noJobs, hasMore: true })
   }
-  if (running >= maxRunning) return { ...empty, watch: runtime.changedWatch, observed: observedChange! }
+  if (running >= maxRunning) return { ...noJobs, watch: runtime.changedWatch, observed: observedChange! }
   // Two concurrent claims could otherwise both take the last free place.
   if (maxRunning < Infinity) tx.addReadConflict(Bytes.singleKeyRange(keys.transition("pending", "running")))
 
@@ -227,7 +227,7 @@ export const claimJobs = Effect.fnUntraced(function*(
   yield* countOnCommit(tx, model.type, "claimed", jobs.length)
   const nextDueAt = Math.min(scan.nextDueAt, nextMarkerAt)
   const { hasMore, needsFreeHandler } = scan
-  return { ...empty, jobs, nextDueAt, needsFreeHandler, hasMore: hasMore || nextMarkerAt <= tx.timeMillis }
+  return { ...noJobs, jobs, nextDueAt, needsFreeHandler, hasMore: hasMore || nextMarkerAt <= tx.timeMillis }
 })
 
 /**
@@ -261,6 +261,7 @@ export const transactClaim = <A>(
       if (conflicted === undefined) return
       conflicts++
       runtime.claims.hasLost ||= conflicted.reservedKeys.length > 0
+      // Removing a marker conflicts with adding a job to its queue, so later claims remove fewer markers.
       if (conflicted.removals > 0) runtime.claims.recordLostRemovals()
     }
     return Effect.onExit(

@@ -112,11 +112,11 @@ interface Operation {
   readonly where: Selection["where"]
   readonly state: State | undefined
   readonly prefix: Tuple.Tuple | undefined
-  /** The cursor after the last job that was in `state` at the start. */
+  /** The cursor after the last job that was in `state` at the start. A job beyond it has got there since. */
   readonly endOfState: string
-  /** The cursor at which the scan ends. */
+  /** The cursor at which the scan ends: `endOfState`, or with a `prefix` the end of the ids that have it. */
   readonly upTo: string
-  /** The relatives that earlier passes have expanded and left unchanged. Without it, each pass would walk a chain again. */
+  /** The relatives that earlier passes have expanded but not changed. Later passes do not walk them again. */
   readonly unchanged: Set<string>
   readonly apply: ChangeJob
   /** Prefetches what `apply` reads for a page of jobs. */
@@ -127,8 +127,8 @@ interface Operation {
 }
 
 /**
- * A job on the stack. `isSelected` is absent until the job has been compared with the filters. The relatives of an expanded
- * job are above it on the stack or have been visited, except those from the key `next` on.
+ * A job on the stack. `isSelected` is absent until the job has been compared with the filters. An expanded job stays
+ * below its relatives, so it is changed after them. They are pushed page by page, and `next` is where the next begins.
  */
 interface Visit extends ParentRef {
   readonly isSelected?: boolean
@@ -160,15 +160,15 @@ const matchesWhere = (
   return invalidOption(model, "where", "must return a boolean, not a promise, an effect or another value")
 }
 
-/** Such a job may be one that the operation has already requeued. */
+/** A job that has ended since the start is skipped, because this operation may already have requeued it. */
 const hasEndedSinceStart = (keys: JobKeys, operation: Operation, id: Tuple.Element, row: StoredJobRow): boolean => {
   if (!hasEnded(row.state) || row.state !== operation.state) return false
   const { end } = Cursor.narrow(Ended.of(keys).bounds(), keys.prefix, operation.endOfState, { reverse: true })
   return Tuple.compareBytes(Ended.of(keys).pack([row.state, row.endedAt, id]), end) >= 0
 }
 
-/** Returns whether the scan would select a job. */
-const isInScan = Effect.fnUntraced(
+/** Applies the filters to a job that was reached as a relative, and not by the scan. */
+const matchesFilters = Effect.fnUntraced(
   function*(
     { keys, model, tx }: JobScope,
     operation: Operation,
@@ -191,13 +191,13 @@ interface Pass {
   readonly operation: Operation
   readonly budget: BatchBudget
   readonly stack: Array<Visit>
-  /** A removed parent's id can be used again, so the recorded parents can form a cycle. */
+  /** No job is expanded twice. A removed parent's id can be used again, so the recorded parents can form a cycle. */
   readonly expanded: Set<string>
   readonly unchanged: Array<string>
   count: number
 }
 
-/** Puts a job's relatives on the stack, or changes the job if none remain. Returns the number of further jobs read. */
+/** Expands a job, or changes it if no relatives remain. Returns how many other jobs it has read, for the budget. */
 const visitJob = Effect.fnUntraced(function*(pass: Pass, visit: Visit) {
   const { budget, expanded, jobScope: { model, tx }, operation, stack } = pass
   const { id, isExpanded, next, type } = visit
@@ -211,7 +211,9 @@ const visitJob = Effect.fnUntraced(function*(pass: Pass, visit: Visit) {
   // Check the row again. The page came from a snapshot read, and changing an earlier job may have changed this one.
   const isInState = operation.state === undefined || row.state === operation.state
   let isSelected = false
-  if (isOwnType && isInState) isSelected = visit.isSelected ?? (yield* isInScan(jobScope, operation, id, row, budget))
+  if (isOwnType && isInState) {
+    isSelected = visit.isSelected ?? (yield* matchesFilters(jobScope, operation, id, row, budget))
+  }
   if (!isSelected && !operation.followsUnselected) return 0
 
   const read = isExpanded && next === undefined ? undefined : operation.readRelatives(jobScope, id, row, next)
@@ -247,13 +249,13 @@ const runPass = Effect.fnUntraced(function*(
   const expanded = new Set(stack.filter(({ isExpanded }) => isExpanded).map(toMapKey))
   const pass: Pass = { jobScope, operation, budget, stack, expanded, unchanged: [], count: progress.count }
   const stopAt = (cursor: string | undefined) => ({ count: pass.count, cursor, stack, unchanged: pass.unchanged })
-  const drain = Effect.whileLoop({
+  const visitStack = Effect.whileLoop({
     while: () => stack.length > 0 && !budget.isExhausted,
     body: () => visitJob(pass, stack.pop()!),
-    step: (others) => budget.recordJob(others)
+    step: (otherJobsRead) => budget.recordJob(otherJobsRead)
   })
   if (stack.length > 0) {
-    yield* drain
+    yield* visitStack
     return stopAt(progress.cursor)
   }
   const page = yield* readPage(model, { state, prefix, cursor: progress.cursor, upTo, limit: MAX_JOBS_PER_PASS })
@@ -271,7 +273,7 @@ const runPass = Effect.fnUntraced(function*(
   for (const job of page.rows) {
     if (hasEndedSinceStart(jobScope.keys, operation, job.id, job.row)) continue
     if (yield* matchesWhere(model, operation, job)) stack.push({ type: model.type, id: job.id, isSelected: true })
-    yield* drain
+    yield* visitStack
     if (budget.isExhausted) return stopAt(cursorAfter(jobScope, job.key))
   }
   return stopAt(page.cursor)

@@ -20,7 +20,7 @@ import { readEnded } from "../storage/indexes.ts"
 import { readParents } from "../storage/parents.ts"
 import * as Settings from "../storage/settings.ts"
 
-/** Time for which a due job must have been left alone, by callers that claim jobs without a worker. */
+/** An application may claim jobs without a worker. So due jobs get this long to be claimed or to finish. */
 const UNCLAIMED_MILLIS = 20_000
 
 /** Maximum length of the chain of parents that a wait follows. */
@@ -35,26 +35,27 @@ const REMEDIES = {
 
 /**
  * Returns `missing` if the type's jobs lack a worker, `settled` if the checks can end, and `unfinished` if they must go
- * on. A number also continues them, and is the time in milliseconds until a job without a worker is due.
+ * on. If there is no worker but it is too early to warn, returns the milliseconds until the first job is due.
  */
 const checkJobType = Effect.fnUntraced(
   function*(tx: Attempt, type: Tuple.Element, hasWorker: Effect.Effect<boolean>): Effect.fn.Return<Finding> {
     const jobScope = genericJobScope(tx, type)
-    const isRunning = (yield* countRunning(jobScope)) > 0
+    const hasRunningJobs = (yield* countRunning(jobScope)) > 0
     const dueAt = yield* earliestDueTime(jobScope)
-    if (!isRunning && dueAt === Infinity) {
-      const dependents = (yield* WaitingJobCount.of(jobScope.keys).get(tx, [], "snapshot")) ?? 0
-      return dependents > 0 ? "unfinished" : "settled"
+    if (!hasRunningJobs && dueAt === Infinity) {
+      const awaitingParents = (yield* WaitingJobCount.of(jobScope.keys).get(tx, [], "snapshot")) ?? 0
+      return awaitingParents > 0 ? "unfinished" : "settled"
     }
     if (yield* hasWorker) {
       // A killed worker counts as alive for a while, so a backlog is looked at again.
-      return isRunning || dueAt <= tx.timeMillis ? "unfinished" : "settled"
+      return hasRunningJobs || dueAt <= tx.timeMillis ? "unfinished" : "settled"
     }
     if ((yield* isPausedIn(tx)) || (yield* Settings.read(jobScope)).isPaused) return "unfinished"
-    // The callers of `accept` and the takers of a persisted queue are not in the process registry. Only their work shows.
-    if (isRunning) return labelsOfType(type).kind === "workflow" ? "missing" : "unfinished"
-    const [latest] = yield* readEnded(jobScope, "finished", { reverse: true, limit: 1, snapshot: true })
-    const unclaimedMillis = tx.timeMillis - Math.max(dueAt, latest?.endedAt ?? dueAt)
+    // A caller of `accept` or a taker of a persisted queue runs jobs without being a registered worker, so a running or
+    // recently finished job suggests that there is one. A workflow has no such callers.
+    if (hasRunningJobs) return labelsOfType(type).kind === "workflow" ? "missing" : "unfinished"
+    const [lastFinished] = yield* readEnded(jobScope, "finished", { reverse: true, limit: 1, snapshot: true })
+    const unclaimedMillis = tx.timeMillis - Math.max(dueAt, lastFinished?.endedAt ?? dueAt)
     return unclaimedMillis >= UNCLAIMED_MILLIS ? "missing" : Math.max(0, dueAt - tx.timeMillis)
   }
 )

@@ -1,7 +1,7 @@
 /**
- * Samples the length and the age of the pending queue for the type's gauges. Worker iterations and heartbeats trigger
- * the samples. An idle worker therefore reads nothing, and a worker whose handlers are all slow still reports a growing
- * backlog.
+ * Shows a job type's backlog in two gauges: the number of pending jobs, and how long the oldest due one has waited. A
+ * sample reads the store, so it is taken only on request. The worker requests one at each iteration and heartbeat. An
+ * idle worker therefore reads nothing, and a worker whose handlers are all slow still reports a growing backlog.
  *
  * Owner: one sampler per worker.
  */
@@ -26,8 +26,8 @@ import { StoredSettings } from "../storage/settings.ts"
 const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
 
 /**
- * Number of further intervals that a standby waits: a worker that keeps losing its jobs to another process. That
- * process samples the same queue.
+ * Number of further intervals that a worker waits while another process keeps claiming the jobs first (`isStandby`).
+ * That process samples the same queue.
  */
 const STANDBY_INTERVALS = 14
 
@@ -50,36 +50,37 @@ const readWaitingSince = (jobScope: JobScope): Effect.Effect<number> =>
     ([settings, dueMillis]) => settings?.isPaused === true ? Infinity : dueMillis
   )
 
-/** Takes one sample and then waits for the interval, each time that `request` is opened. */
+/** Takes one sample and then waits for the interval, each time that `sampleRequest` is opened. */
 export const sampleQueue = (
   runtime: JobTypeRuntime,
   model: JobTypeModel,
-  request: Latch.Latch,
+  sampleRequest: Latch.Latch,
   backoff: ClaimBackoff
 ): Effect.Effect<void> =>
   Effect.withFiber(({ context }) => {
     const { labels } = getJobMetrics(model.type)
     const source = { context }
-    const subject = [
+    // Identifies the queue, so that it counts once even if several workers of this process sample it.
+    const queueId = [
       runtime.tenant.backend,
       Bytes.toLatin1(runtime.tenant.prefix) + elementToMapKey(model.type)
     ] as const
     // A workflow (`isResumable`) has a pending job even while it only sleeps, so only the age shows whether a workflow
     // has a backlog.
-    const hasLength = model.isResumable !== true
-    const gauges = hasLength ? [pendingGauge, ageGauge] : [ageGauge]
+    const reportsLength = model.isResumable !== true
+    const gauges = reportsLength ? [pendingGauge, ageGauge] : [ageGauge]
     const reset = Effect.sync(() => gauges.forEach((gauge) => gauge.set(source, labels, 0)))
     let lastDueMillis = Infinity
-    const length = hasLength ? countStates(model) : Effect.succeed({ pending: 0 })
-    const read = withAttempt((tx) => Effect.zip(length, readWaitingSince({ model, tx, keys: runtime.keys })))
-    // A pause of the tenant requests no sample, so it is checked at each collection.
+    const readCounts = reportsLength ? countStates(model) : Effect.succeed({ pending: 0 })
+    const read = withAttempt((tx) => Effect.zip(readCounts, readWaitingSince({ model, tx, keys: runtime.keys })))
+    // A pause of the tenant requests no sample, so it is checked whenever the metrics are collected.
     const setAge = (ageMillis: () => number) =>
-      ageGauge.set(source, labels, () => runtime.tenant.gate.isPaused ? 0 : ageMillis(), subject)
+      ageGauge.set(source, labels, () => runtime.tenant.gate.isPaused ? 0 : ageMillis(), queueId)
     const sample = Effect.gen(function*() {
-      const [{ pending }, oldest] = yield* transact(runtime.tenant, read)
-      lastDueMillis = oldest
-      if (hasLength) pendingGauge.set(source, labels, pending, subject)
-      const ageMillis = Math.max(0, (yield* Clock.currentTimeMillis) - oldest)
+      const [{ pending }, dueMillis] = yield* transact(runtime.tenant, read)
+      lastDueMillis = dueMillis
+      if (reportsLength) pendingGauge.set(source, labels, pending, queueId)
+      const ageMillis = Math.max(0, (yield* Clock.currentTimeMillis) - dueMillis)
       setAge(() => ageMillis)
       // Jobs that are not due yet are no activity.
       if (ageMillis === 0) return
@@ -91,10 +92,10 @@ export const sampleQueue = (
       times: STANDBY_INTERVALS
     })
     // Without a request the queue has not moved, as under a rate limit, so its oldest job keeps ageing.
-    const letAge = Effect.sync(() => {
-      if (!request.isOpen()) setAge(ageSince(context, lastDueMillis))
+    const keepAgeGrowing = Effect.sync(() => {
+      if (!sampleRequest.isOpen()) setAge(ageSince(context, lastDueMillis))
     })
     // The worker's own loops already log store failures.
-    const step = whenRequested(request, Effect.all([Effect.ignore(sample), wait, letAge]))
+    const step = whenRequested(sampleRequest, Effect.all([Effect.ignore(sample), wait, keepAgeGrowing]))
     return Effect.ensuring(Effect.forever(step), reset)
   })

@@ -1,11 +1,11 @@
 /**
- * Kills a server. One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does not depend
- * on the number of messages. The commit also hides the server's events, which are deleted in the background, and
- * records the deletion for the projections (consumers of events) that have `onDelete`. The entries of its idempotency
- * records stay in the definition's expiry index until they are due, or until a purge.
+ * Kills a server: deletes its state, queue, dead letters and lock in one commit, whose cost does not depend on the
+ * number of messages. The server's callers would then wait until they time out, so that commit also replies
+ * `ServerKilled` to them. It finds them by their _waiting markers_, a stored key for each call that has no reply yet.
  *
- * A waiting marker is the stored key that says that a caller still waits for its reply. The agenda is the row with the
- * server's timers and its alarm, the time at which it is next due.
+ * The server's events are only hidden, and are deleted in the background. The projections (consumers of events) that
+ * have `onDelete` are told of the kill. The index entries by which the server's idempotency keys expire stay until they
+ * are due, or until a purge.
  *
  * 1. That commit clears the server's whole prefix and replies to all waiting calls. The kill is therefore atomic, and a
  *    process crash cannot leave it half done.
@@ -15,13 +15,12 @@
  * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
  *    a new server with the same tuid.
  * 4. Each new call writes a waiting marker, so a steady stream of calls could make the kill conflict forever. After
- *    `MAX_CONFLICTS` conflicts, the kill therefore takes two transactions. The first reads only index keys. It
- *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
- *    second is the usual commit, which deletes the remaining keys. Until then the server stays in its
- *    definition's list, so that a purge finds it after a crash and the projections still receive its deletion.
- * 5. The entry in that list decides whether the kill lowers the count of servers, because unlike the header it changes
- *    only when the server is created or deleted. The first of two transactions lowers the count and marks the entry as
- *    killed, since a message may create and count the server again before the second.
+ *    `MAX_CONFLICTS` conflicts, the kill therefore takes two transactions. `deleteMostKeys` reads no marker, and makes
+ *    new callers find no server. The usual commit then deletes the rest. Until then the server stays in its
+ *    definition's `ServerList`, so that a purge finds it after a crash and the projections still receive its deletion.
+ * 5. The count of servers must fall only once. The entry in `ServerList` decides that, because unlike the header it
+ *    changes only when the server is created or deleted. `deleteMostKeys` lowers the count and sets the entry to
+ *    `"killed"`, since a message may create and count the server again before the second transaction.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -61,10 +60,7 @@ interface KillTarget {
 /** Number of waiting markers per range read. */
 const PAGE_SIZE = 1_000
 
-/**
- * Maximum number of conflicts before the kill falls back to `blindDelete`. A few concurrent
- * callers are unlikely to cause this many conflicts in a row, and each attempt takes only milliseconds.
- */
+/** A few concurrent callers are unlikely to cause this many conflicts in a row, and an attempt takes milliseconds. */
 const MAX_CONFLICTS = 16
 
 /** Deletes a server that runs in this process, and stops its handle. */
@@ -75,16 +71,16 @@ export const kill = (server: ServerInstance): Effect.Effect<void, BackendError> 
 export const remove = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<void, BackendError> {
   const { definition: { name }, keys, tenant } = server
   const log = getEventLogKeys(tenant.prefix, name, keys.tuid)
-  const readLagging = withAttempt(Effect.fnUntraced(function*(tx) {
-    // `killLog` changes the head only if it hides events.
+  const readLaggingProjections = withAttempt(Effect.fnUntraced(function*(tx) {
+    // This runs after the deletion, which has written the log's head only if it has hidden events.
     const last = tx.hasSet(log.head) ? yield* readLastPosition(tx, log) : undefined
     return last === undefined ? [] : yield* readNonReceivers(tx, log.shared, last)
   }))
-  const [withEvents, lagging] = yield* removeAll(tenant, [server], readLagging)
+  const [withEvents, laggingProjections] = yield* removeAll(tenant, [server], readLaggingProjections)
   if (withEvents.length > 0) requestEventCleanup(tenant, name)
-  if (lagging.length === 0) return
+  if (laggingProjections.length === 0) return
   yield* logWarning(
-    `${name}: a kill has deleted events that the projections ${JSON.stringify(lagging)} had not consumed. ` +
+    `${name}: a kill has deleted events that the projections ${JSON.stringify(laggingProjections)} had not consumed. ` +
       "These projections have no onDelete, so they are not told of the deletion. Give each projection the option " +
       "onDelete, or end servers with DgenServer.terminate, which keeps their events"
   )
@@ -103,28 +99,28 @@ export const removeAll = <A>(
     const deletion = Effect.zip(Effect.filter(servers, deleteServer, { concurrency: "unbounded" }), body)
     let conflicts = 0
     // `maxAttempts` would also count outages, and has no effect after a commit with an unknown result.
-    const atomic = transact(tenant, Effect.when(deletion, Effect.sync(() => conflicts < MAX_CONFLICTS)), {
+    const inOneCommit = transact(tenant, Effect.when(deletion, Effect.sync(() => conflicts < MAX_CONFLICTS)), {
       onRetry: (error) => {
         if (isConflict(error)) conflicts++
       }
     })
-    const result = yield* Effect.catchIf(atomic, isConflict, () => Effect.succeedNone)
+    const result = yield* Effect.catchIf(inOneCommit, isConflict, () => Effect.succeedNone)
     if (result._tag === "Some") return result.value
-    yield* transact(tenant, Effect.forEach(servers, blindDelete))
+    yield* transact(tenant, Effect.forEach(servers, deleteMostKeys))
     return yield* transact(tenant, deletion)
   })
 
 /**
- * Deletes all keys of a server except its alarms and its waiting markers, which `deleteServer` must read. Only the
- * server's creation, its deletion or a change of its index keys conflicts with it. The cleared ranges assume that the
- * agenda sorts before the waiting markers.
+ * Deletes all keys of a server except those that `deleteServer` must read: the waiting markers, and the wake-up times
+ * (alarms) in the row `agenda`, which locate the server's entries in the indexes of such times. Only the server's
+ * creation, its deletion or a change of its index keys conflicts with this. `agenda` must sort before the markers.
  */
-const blindDelete = Effect.fnUntraced(function*(server: KillTarget) {
+const deleteMostKeys = Effect.fnUntraced(function*(server: KillTarget) {
   const { keys } = server
   const tx = yield* CurrentAttempt
   const list = ServerList.of(keys.ref.indexes)
-  const [entry] = yield* allReads([list.get(tx, [keys.tuid]), deleteIndexRows(tx, keys)])
-  if (entry === "stored") {
+  const [listEntry] = yield* allReads([list.get(tx, [keys.tuid]), deleteIndexRows(tx, keys)])
+  if (listEntry === "stored") {
     removeFromServerList(tx, keys)
     list.set(tx, [keys.tuid], "killed")
   }
@@ -142,7 +138,7 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const tx = yield* CurrentAttempt
   const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
   const list = ServerList.of(keys.ref.indexes)
-  const [entry, events, receivers] = yield* allReads([
+  const [listEntry, events, receivers] = yield* allReads([
     list.get(tx, [keys.tuid]),
     killLog(tx, log),
     readReceivers(tx, log.shared),
@@ -152,11 +148,11 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
     }),
     deleteIndexRows(tx, keys)
   ])
-  if (receivers.length > 0 && (events === "hidden" || entry !== undefined)) appendDeletion(tx, log, receivers)
+  if (receivers.length > 0 && (events === "hidden" || listEntry !== undefined)) appendDeletion(tx, log, receivers)
   const callers = yield* readWaitingCallers(tx, keys)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(tx, Replies.killed)
-  if (entry === "stored") removeFromServerList(tx, keys)
+  if (listEntry === "stored") removeFromServerList(tx, keys)
   else list.clear(tx, [keys.tuid])
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   if (definition.hosted) tx.clear(keys.ref.readyKey)

@@ -1,19 +1,19 @@
 /**
- * A transaction of Effect's `SqlClient` that the library begins and commits: application code, and then the library's
- * record that it has run (`docs/decisions/0041-caller-managed-transactions.md`).
+ * Makes the application's SQL take effect once, for `activitySql` and `layerProjectionSql`. Suppose that the SQL
+ * commits, and the process crashes before the library has recorded that. The retry would run the SQL again.
  *
- * `activitySql` and `layerProjectionSql` use it to prevent this sequence: the application's SQL commits, the process
- * crashes before the library has recorded that, and the retry runs the SQL again.
+ * So one transaction of Effect's `SqlClient` contains both the application's `code` and the library's `record` that the
+ * code has run, such as an activity's result (`docs/decisions/0041-caller-managed-transactions.md`).
  *
  * Owner: the calling fiber. The transaction has its own fiber, because its COMMIT or ROLLBACK cannot be interrupted and
  * can wait forever on a connection that is lost.
  *
- * 1. The record follows the code, so a transaction that the code has aborted commits neither.
+ * 1. The record is written after the code, so a transaction that the code has aborted commits neither.
  * 2. Each transaction holds the advisory lock of its record. A session that holds it when the next attempt begins
  *    belongs to a frozen process or a lost connection. It is terminated, because its row locks would block the code.
  * 3. PostgreSQL aborts a transaction at its first error. If the code catches an error and goes on, it runs again in a
  *    new transaction, with a savepoint around each statement (`statementGuard.ts`).
- * 4. A failure is the code's only if the connection has survived it. Any other one is a `BackendError`.
+ * 4. A failure is blamed on the code only if the connection still works afterwards. Otherwise it is a `BackendError`.
  * 5. While the code runs, PostgreSQL refuses to commit the transaction, whichever way a COMMIT reaches it. If the
  *    transaction has ended when the code returns, that is the code's failure, and nothing is recorded.
  * 6. The library's statements qualify every name, because other roles may create objects in the code's `search_path`.
@@ -42,10 +42,10 @@ import { runInUserTransaction } from "./transactWith.ts"
 const CLEANUP_MILLIS = 1_000
 
 /**
- * The SQLSTATEs that report the state of the server, and no fault of a transaction: none (a lost connection), a connection
- * exception, a conflict, a lack of resources, an operator's action or a timeout, a system error, and a read-only server.
+ * The SQLSTATEs for which the code is not to blame: an empty one (a lost connection), a connection exception, a
+ * conflict, a lack of resources, an operator's action or a timeout, a system error, and a read-only server.
  */
-const SERVER_STATES = /^(?:$|08|40|53|55P03|57|58|XX|25P0[34]|25006)/
+const SERVER_FAULTS = /^(?:$|08|40|53|55P03|57|58|XX|25P0[34]|25006)/
 
 /**
  * Prepares the transaction for the record. It restores the PostgreSQL role (`$1`), which the code may have changed. The
@@ -53,7 +53,7 @@ const SERVER_STATES = /^(?:$|08|40|53|55P03|57|58|XX|25P0[34]|25006)/
  * deadlock detection needs by default. The first column tells whether the code has made the transaction read-only on a
  * server that accepts writes.
  */
-const AFTER_CODE = `SELECT ${settingIs("transaction_read_only", "on")}
+const PREPARE_FOR_RECORD = `SELECT ${settingIs("transaction_read_only", "on")}
     AND ${settingIs("default_transaction_read_only", "off")} AND NOT pg_catalog.pg_is_in_recovery(),
   pg_catalog.set_config('role', $1, true), pg_catalog.set_config('lock_timeout', '2s', true),
   CASE WHEN ${settingIs("synchronous_commit", "off", "local")}
@@ -114,7 +114,7 @@ const beforeCode = Effect.fnUntraced(function*({ key, sql, tenant }: SqlTransact
 
 /** Allows a commit again. Returns the mistake by which the code has made the record impossible, if there is one. */
 const afterCode = (sql: SqlClient, role: unknown): Effect.Effect<string | undefined, SqlError> =>
-  sql.batch([sql.unsafe(AFTER_CODE, [role]), sql.unsafe(ALLOW_COMMIT)]).pipe(
+  sql.batch([sql.unsafe(PREPARE_FOR_RECORD, [role]), sql.unsafe(ALLOW_COMMIT)]).pipe(
     Effect.map(([rows]) =>
       firstValue(rows) === true ? "a statement must not make the library's transaction READ ONLY" : undefined
     ),
@@ -128,7 +128,7 @@ const toStoreError = (error: unknown): BackendError =>
 
 /** Whether the code has caused an error of the library's statements or of the COMMIT, such as a deferred constraint. */
 const isCausedByCode = (error: unknown): boolean =>
-  isBackendError(error) ? isCausedByTransaction(error) : !SERVER_STATES.test(sqlStateOf(error))
+  isBackendError(error) ? isCausedByTransaction(error) : !SERVER_FAULTS.test(sqlStateOf(error))
 
 /** Fails with `InvalidArgument` unless `sql` is connected to the tenant's store. `subject` is what needs that. */
 export const checkClient = (
@@ -157,7 +157,7 @@ export const checkClient = (
 interface SqlTransaction {
   readonly tenant: TenantRuntime
   readonly sql: SqlClient
-  /** Identifies the record. */
+  /** Is the same in every attempt to write one record, and selects the advisory lock (2). */
   readonly key: Uint8Array
   /** The time limit from the end of the code to the end of the COMMIT. */
   readonly commitMillis?: number
@@ -175,12 +175,12 @@ export const runSqlTransaction = <A, E, B>(
 ): Effect.Effect<Exit.Exit<B, E | SqlError | BackendError>, BackendError> =>
   Effect.suspend(() => {
     const { commitMillis = Infinity, sql } = options
-    const hasRun = Latch.makeUnsafe(false)
+    const codeEnded = Latch.makeUnsafe(false)
     let failure: Cause.Cause<E> | undefined
     const body = Effect.gen(function*() {
       const role = yield* beforeCode(options)
       const exit = yield* guardStatements(sql, hasSavepoints, code)
-      yield* hasRun.open
+      yield* codeEnded.open
       // A failure is the application's only if the connection has survived, which these statements test.
       const mistake = yield* Effect.catchIf(
         afterCode(sql, role),
@@ -193,8 +193,8 @@ export const runSqlTransaction = <A, E, B>(
       return yield* Effect.failCause(failure)
     })
     const tooSlow = Effect.suspend(() => unavailable(`the SQL transaction did not commit within ${commitMillis} ms`))
-    const limit = Effect.andThen(hasRun.await, Effect.delay(tooSlow, commitMillis))
-    return Effect.matchCauseEffect(Effect.raceFirst(withTransaction(sql, body), limit), {
+    const commitTimeout = Effect.andThen(codeEnded.await, Effect.delay(tooSlow, commitMillis))
+    return Effect.matchCauseEffect(Effect.raceFirst(withTransaction(sql, body), commitTimeout), {
       onSuccess: (value) => Effect.succeed(Exit.succeed(value)),
       onFailure: (cause) => {
         if (failure !== undefined) return Effect.succeed(Exit.failCause(failure))
@@ -204,7 +204,7 @@ export const runSqlTransaction = <A, E, B>(
             ? Effect.succeed(Exit.die(abortedError(error)))
             : runSqlTransaction(options, code, record, { hasSavepoints: true })
         }
-        return hasRun.isOpen() && isCausedByCode(error)
+        return codeEnded.isOpen() && isCausedByCode(error)
           ? Effect.succeed(Exit.fail(error as SqlError | BackendError))
           : toStoreError(error)
       }

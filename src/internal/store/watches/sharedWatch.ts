@@ -6,9 +6,8 @@
  * (`awaitChange`). That prevents this sequence: a worker finds no job, another process adds one, and only then does the
  * worker begin to wait, for a change that has already happened.
  *
- * Only the few keys of a job type use this module. `keyWatcher.ts` serves any number of keys, but does not know what
- * its subscribers have read. It can therefore wake them only after a further transaction has renewed the watch. Its
- * keys must also have values, and may have to share a watch or be polled.
+ * Only the few keys of a job type use this module. `keyWatcher.ts` serves any number of keys, but wakes its subscribers
+ * one transaction later, because it does not know what they have read.
  *
  * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. One _watching fiber_ reads
  * and watches the key. It runs in the runtime's scope and is active only while there are listeners.
@@ -22,10 +21,10 @@
  * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
  * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next
  *    reads can then share the round trip that renews the watch.
- * 5. A backend that has `signals` can report any write of a key after a given snapshot, without a query. There the key
- *    has no value, and no watching fiber is needed. Each listener asks for the writes after the version of the snapshot
- *    that it has read. It does so for the `counters` too, such as the count of finished jobs, so that a transaction
- *    which adds to one of them need not write the key.
+ * 5. A backend with `signals` (PostgreSQL) reports, without a query, any write of a key after a given version of the
+ *    store. There a listener observes the version of its snapshot instead of a value, and asks the backend directly, so
+ *    no watching fiber is needed. It also asks for the writes of `counters`, such as the count of finished jobs, so
+ *    that a transaction which adds to one of them need not write the key as well.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -47,7 +46,7 @@ import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
 interface Listener {
   readonly observed: ObservedValue
   readonly fire: () => void
-  /** They are armed only on a backend with `signals`. */
+  /** The listener's own watches, one for each of `#keyAndCounters`. Only a backend with `signals` receives them (5). */
   readonly requests: ReadonlyArray<WatchRequest>
 }
 
@@ -70,14 +69,13 @@ export class SharedWatch {
   readonly #target: TransactionTarget
   readonly #scope: Scope.Scope
   readonly #key: Uint8Array
-  /** The key and the counters. */
-  readonly #signalKeys: ReadonlyArray<Uint8Array>
+  readonly #keyAndCounters: ReadonlyArray<Uint8Array>
   readonly #listeners = new Set<Listener>()
   readonly #hasListeners = Latch.makeUnsafe(false)
   /** The key's value when the current watch was armed, and a function that makes the fiber read it again. */
   #currentWatch: { readonly value: string; readonly readAgain: () => void } | undefined
   #stopListening: (() => void) | undefined
-  #fiber: Fiber.Fiber<never> | undefined
+  #watchingFiber: Fiber.Fiber<never> | undefined
   #wakeCount = 0
 
   constructor(
@@ -89,7 +87,7 @@ export class SharedWatch {
     this.#target = target
     this.#scope = scope
     this.#key = key
-    this.#signalKeys = [key, ...counters]
+    this.#keyAndCounters = [key, ...counters]
   }
 
   /**
@@ -115,14 +113,14 @@ export class SharedWatch {
 
   /**
    * Returns whether the key is unchanged since an observation. It uses its own connection, so call it outside a
-   * transaction. A backend with `signals` can report a change wrongly, so the listeners then make new observations.
+   * transaction. `signals` can report a write that has not happened, so the listeners of that version then read again.
    */
   isUnchanged(observed: ObservedValue): Effect.Effect<boolean, BackendError> {
     const { signals } = this.#target.backend
     if (signals === undefined) {
       return Effect.map(runTransaction(this.#target, this.beginRead()), ({ value }) => value === observed.value)
     }
-    const checks = Effect.forEach(this.#signalKeys, (key) => signals.wasWritten(key, observed.version!))
+    const checks = Effect.forEach(this.#keyAndCounters, (key) => signals.wasWritten(key, observed.version!))
     return Effect.map(retryIdempotent(checks), (results) => {
       const wasWritten = results.includes(true)
       if (wasWritten) this.#wakeIf((other) => other.version === observed.version)
@@ -141,7 +139,7 @@ export class SharedWatch {
           this.#removeListener(listener)
           resume(Effect.void)
         }
-        const requests = this.#signalKeys.map((key) => ({ key, fire, fail: fire, onCancel: undefined }))
+        const requests = this.#keyAndCounters.map((key) => ({ key, fire, fail: fire, onCancel: undefined }))
         const listener: Listener = { observed, fire, requests }
         this.#listeners.add(listener)
         this.#stopListening ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
@@ -149,7 +147,7 @@ export class SharedWatch {
         if (this.#currentWatch !== undefined && this.#currentWatch.value !== observed.value) {
           this.#currentWatch.readAgain()
         }
-        if (observed.version !== undefined) this.#armSignals(listener, observed.version)
+        if (observed.version !== undefined) this.#watchWithSignals(listener, observed.version)
         return Effect.sync(() => this.#removeListener(listener))
       })
     )
@@ -170,7 +168,7 @@ export class SharedWatch {
     return outdated.length > 0
   }
 
-  #armSignals(listener: Listener, version: bigint): void {
+  #watchWithSignals(listener: Listener, version: bigint): void {
     if (!this.#isOfThisEpoch(listener.observed)) return listener.fire()
     for (const request of listener.requests) {
       // A watch can fire at once, and nothing would cancel those that are armed after it.
@@ -178,6 +176,7 @@ export class SharedWatch {
     }
   }
 
+  /** Only with `signals`, where an observed value consists of nothing but the epoch. */
   #isOfThisEpoch({ value }: ObservedValue): boolean {
     return value === valueToString(undefined, this.#target.backend.timeline.epoch)
   }
@@ -193,9 +192,9 @@ export class SharedWatch {
 
   get #startWatchingFiber(): Effect.Effect<void> {
     return Effect.suspend(() => {
-      if (this.#fiber !== undefined || this.#target.backend.signals !== undefined) return Effect.void
+      if (this.#watchingFiber !== undefined || this.#target.backend.signals !== undefined) return Effect.void
       return Effect.map(withCleanContext(Effect.forkIn(this.#watchForever, this.#scope)), (fiber) => {
-        this.#fiber = fiber
+        this.#watchingFiber = fiber
       })
     })
   }

@@ -3,23 +3,23 @@
  * change while executions are unfinished. Suppose that a deploy adds a fraud check before a charge. An execution that
  * has already charged has no such check in its history, so its replay must keep the old code.
  *
- * An execution that reaches a patch for the first time takes the new code, and stores a _marker_ in its history. One
- * that replays past that place without a marker keeps the old code.
+ * An execution that reaches a patch for the first time takes the new code, and stores a _marker_, a history entry with
+ * the patch's name. An execution that replays past that place and finds no marker keeps the old code.
  *
  * Owner: the run.
  *
  * 1. Every run gets the same answer for a name. `true` is stored as a marker. `false` needs none: it is given only
  *    while the events of an earlier run are replayed, and every later run reaches the patch at that same place.
- * 2. A marker is written after the order of the events that have led to it (`stageMarks`), and counts as a new event.
- *    It therefore commits before the next activity has an effect, and every replay that finds it gets as far as the
- *    patch.
+ * 2. A marker commits before the next activity has an effect, or a replay would take the old code after the new code
+ *    has acted. The order of the events that have led to the patch commits no later (`stageMarks`), so every replay
+ *    that finds the marker gets as far as the patch.
  */
 import type { EventLoop } from "../replay/eventLoop.ts"
 import { formatEvent, fromEventKey, toEventKey } from "../storage/layout.ts"
 import type { History } from "./history.ts"
 
-/** The part of the workflow in which a replay must reach the patch. It need not reach a `"retired"` one. */
-type MarkerValue = "function" | "finalizer" | "retired"
+/** Where a replay must reach the patch: in the workflow's function, in a finalizer, or nowhere (`"retired"`). */
+type MustReachIn = "function" | "finalizer" | "retired"
 
 /** The part of a run that its patches use. */
 interface Run {
@@ -36,16 +36,16 @@ interface Run {
 export class Patches {
   readonly #run: Run
   /** The patches for which this run has answered `false`. */
-  readonly #withOldCode = new Set<string>()
+  readonly #answeredFalse = new Set<string>()
   /** The markers that this run has yet to reach, by key. One that it never reaches shows that the code has changed. */
-  readonly #unreached = new Map<string, MarkerValue>()
+  readonly #unreached = new Map<string, MustReachIn>()
   /** A deprecated patch that the execution has passed without a marker, so that it may have taken the old code. */
   #deprecatedWithoutMarker: string | undefined
 
   constructor(run: Run) {
     this.#run = run
     for (const [key, { value }] of run.history.entries) {
-      if (key.startsWith(`["patch"`) && value !== "retired") this.#unreached.set(key, value as MarkerValue)
+      if (key.startsWith(`["patch"`) && value !== "retired") this.#unreached.set(key, value as MustReachIn)
     }
   }
 
@@ -56,11 +56,11 @@ export class Patches {
     this.#unreached.delete(key)
     if (history.entries.has(key)) return true
     const isFirstVisit = isEager || loop.isPastHistory
-    if (this.#withOldCode.has(key) || !isFirstVisit) {
-      this.#withOldCode.add(key)
+    if (this.#answeredFalse.has(key) || !isFirstVisit) {
+      this.#answeredFalse.add(key)
       return false
     }
-    this.#store(key, isFinalizing ? "finalizer" : "function")
+    this.#storeMarker(key, isFinalizing ? "finalizer" : "function")
     return true
   }
 
@@ -74,7 +74,7 @@ export class Patches {
     this.#unreached.delete(key)
     const hasEventsToReplay = loop.marks.next !== undefined
     if (!history.entries.has(key) && hasEventsToReplay) this.#deprecatedWithoutMarker ??= key
-    else this.#store(key, "retired")
+    else this.#storeMarker(key, "retired")
   }
 
   /**
@@ -82,7 +82,9 @@ export class Patches {
    * them only after new activities, or never.
    */
   deprecateAll(): void {
-    for (const key of this.#run.history.entries.keys()) if (key.startsWith(`["patch"`)) this.#store(key, "retired")
+    for (const key of this.#run.history.entries.keys()) {
+      if (key.startsWith(`["patch"`)) this.#storeMarker(key, "retired")
+    }
   }
 
   /** Names a deprecated patch that may be the reason why the replay does not follow its history. */
@@ -94,7 +96,7 @@ export class Patches {
   }
 
   /** Describes why the run may not go beyond its history. With `part`, only the markers of that part count. */
-  findMismatch(part?: MarkerValue): string | undefined {
+  findMismatch(part?: MustReachIn): string | undefined {
     for (const [key, expected] of this.#unreached) {
       if (part !== undefined && part !== expected) continue
       return `the execution has taken ${formatEvent(key)}, but the replay has not reached it. Deploy code that calls ` +
@@ -103,13 +105,13 @@ export class Patches {
     return undefined
   }
 
-  /** Writes a marker. A new one counts as a new event, so that it commits before the next activity has an effect. */
-  #store(key: string, value: MarkerValue): void {
+  /** Writes a marker. For a new one, `hasNewEvents` makes the run commit before its next activity (2). */
+  #storeMarker(key: string, value: MustReachIn): void {
     const { history, loop, now } = this.#run
     const marker = history.entries.get(key)
     if (marker === undefined) {
-      // The note names the event that has led to the patch, so that an operator's retry keeps or discards both. Its own
-      // position would not do, because other events of the same commit can lie between them.
+      // An operator's retry cuts the history, and must keep the marker exactly if it keeps the event that led to the
+      // patch. The note names that event, because other events of the same commit can be stored between the two.
       loop.note(key, this.#run.isFinalizing ? undefined : loop.position)
       this.#run.stageMarks()
       loop.hasNewEvents = true

@@ -41,29 +41,30 @@ export const endOfItemDelay = ({ keys: [key], retryRequests }: Queue.Item): Dela
 const TAIL_ROWS = 64
 
 /**
- * For a message whose locked handler has failed, and that was put back at the end of the queue. Other consumers can
- * move it again, so this watches the queue's count of dequeued messages (`keys.pop`). The message counts as removed
- * once any message was dequeued, no queued message holds the lock, and the first in the queue has not failed. `begin`
- * also stores the time of its next retry.
+ * For a message whose locked handler has failed, and that was put back at the end of the queue. Another consumer can
+ * retry it and put it back under a new key, so this watches the count of dequeued messages (`keys.pop`) instead.
+ *
+ * A dequeue alone does not show that the message is gone. It may be running under the lock, or be at the head again
+ * after another failure, so `check` rules out both. `begin` also stores in the message when its next retry is due.
  */
 export const endOfRequeuedDelay = (keys: ServerKeys, messageId: string, delayMillis: number): DelayEnd => {
   let initialDequeuedCount: number | undefined
-  const check = (tx: Attempt, hasLeftQueue = false): ReturnType<Check> =>
+  const check = (tx: Attempt, isMissingFromTail = false): ReturnType<Check> =>
     Effect.map(
       allReads([Queue.count(tx, keys.pop), keys.countDetached(tx), Queue.peek(tx, keys, 1)]),
       ([dequeuedCount, lockedCount, [head]]) => {
         if (head?.retryRequests !== undefined) return "retried"
         initialDequeuedCount ??= dequeuedCount
-        const wasDequeued = dequeuedCount !== initialDequeuedCount || hasLeftQueue
+        const mayHaveLeft = dequeuedCount !== initialDequeuedCount || isMissingFromTail
         const hasFailingHead = head !== undefined && isFailing(head)
-        return wasDequeued && lockedCount === 0 && !hasFailingHead ? "removed" : undefined
+        return mayHaveLeft && lockedCount === 0 && !hasFailingHead ? "removed" : undefined
       }
     )
   const begin: Check = Effect.fnUntraced(function*(tx) {
     const tail = yield* Queue.peekLast(tx, keys, TAIL_ROWS)
     const item = tail.findLast(({ message }) => Envelopes.tryDecode(message)?.id === messageId)
-    const hasLeftQueue = item === undefined
-    const reason = yield* check(tx, hasLeftQueue)
+    const isMissingFromTail = item === undefined
+    const reason = yield* check(tx, isMissingFromTail)
     if (item !== undefined && reason === undefined) {
       const nextRetryMillis = tx.timeMillis + delayMillis
       yield* Queue.updateHeader(tx, item, ({ failure }) => ({ failure: failure && { ...failure, nextRetryMillis } }))

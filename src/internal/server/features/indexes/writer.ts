@@ -6,12 +6,14 @@
  * If two servers take the same email at once, both find no entry for it. Each has a read conflict on that key's
  * entries, so only one commits, and the retry of the other is a `UniqueViolation`.
  *
- * Most of the file deals with deploys, in which code without an index also stores states:
+ * Most of the file deals with deploys. Old code that lacks an index still stores states, and can neither update the
+ * entries nor check uniqueness. That has two consequences:
  *
  * - Entries can be out of date. A server counts as _indexed_ only while its header (the row with its state's version)
  *   lists the index.
- * - Two servers can have the same unique key. It belongs to the one whose entry has the lower _rank_. The rank is 0 for
- *   a key that was checked or is older than the index, and otherwise grows with the time of the write.
+ * - Two servers can have the same email. The one that had it first should keep it, so each entry has a _rank_, and the
+ *   lower rank wins. It is 0 for a key that was checked or is older than the index, and otherwise the store's version
+ *   at the unchecked write.
  *
  * Owner: one transaction attempt that has a read conflict on the server's header, unless it is the backfill's. The
  * owner stores `indexes` in any header that it writes.
@@ -21,8 +23,8 @@
  * 3. A server that was not indexed may keep a duplicate or an invalid key that it already had, so a new index rejects
  *    no message that has nothing to do with it. Any other unique key that a server gains is an _insertion_, and is
  *    checked against all servers, even those that are not indexed.
- * 4. If the stored catalog of indexes has one that this application version lacks, the writer _marks_ the server. The
- *    mark asks a host that has the index to index the server. Its old entries remain as its last known keys.
+ * 4. If the stored catalog of indexes has one that this application version lacks, the writer stores a _mark_: a
+ *    row that asks a host with that index to index the server. The server's old entries remain as its last known keys.
  * 5. Two insertions of one key conflict on that key's entries. Two versions of an index can compute different keys from
  *    the same value, so insertions in different versions always conflict. An insertion needs no other conflict with the
  *    servers that it reads: a concurrent writer that inserts no unique key would have succeeded after it too.
@@ -76,12 +78,12 @@ export class IndexWriter {
   readonly #server: Recipient
   readonly #tx: Attempt
   readonly #header: Header.ServerHeader
-  /** The keys of the state before the next update, or `undefined` if there is none or it is unknown. */
-  #previous: StateKeys | undefined
+  /** The index keys of the state before the next update, or `undefined` if there is no such state or it is unknown. */
+  #previousKeys: StateKeys | undefined
   /** Whether the entries were computed from another schema version of that state. */
   #isMigrated: boolean
   /** The keys that have entries, for each index that this writer has updated. */
-  readonly #written = new Map<string, Storage.RankedKeys>()
+  readonly #writtenEntries = new Map<string, Storage.RankedKeys>()
 
   /** `previous` has the stored state, unless the server is new or its state was not read. */
   constructor(
@@ -95,21 +97,21 @@ export class IndexWriter {
     this.#header = header
     this.indexes = header.indexes
     this.isNew = header.version === ""
-    this.#previous = previous === undefined || this.isNew ? undefined : this.#keysOf(previous.state)
+    this.#previousKeys = previous === undefined || this.isNew ? undefined : this.#keysOf(previous.state)
     this.#isMigrated = header.stateVersion < Header.latestStateVersion(server.definition)
   }
 
   /** Updates the entries for a state that matches its schema. Returns the error, if there is one. */
   update(state: unknown): Effect.Effect<UpdateError | undefined> {
     const { definition } = this.#server
-    const indexed = this.indexes ?? []
-    if (!this.isNew && definition.indexes.every(({ id }) => indexed.includes(id))) {
-      return this.#update(definition.indexes, indexed, state)
+    const indexedIds = this.indexes ?? []
+    if (!this.isNew && definition.indexes.every(({ id }) => indexedIds.includes(id))) {
+      return this.#update(definition.indexes, indexedIds, state)
     }
     return Effect.flatMapEager(Storage.registerIndexes(this.#tx, definition), (catalog) =>
       this.#update(
         definition.indexes.filter(({ id }) => Storage.isActive(catalog, id)),
-        (this.isNew ? catalog.map(({ id }) => id) : indexed).filter((id) => Storage.isActive(catalog, id)),
+        (this.isNew ? catalog.map(({ id }) => id) : indexedIds).filter((id) => Storage.isActive(catalog, id)),
         state
       ))
   }
@@ -123,7 +125,7 @@ export class IndexWriter {
     const missing = this.#server.definition.indexes.filter((index) =>
       index.id === id || (Storage.isActive(catalog, index.id) && !this.#isIndexed(index.id))
     )
-    return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previous!, "backfill"))), (plans) => {
+    return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previousKeys!, "backfill"))), (plans) => {
       const nowIndexed = plans.filter(leavesServerIndexed).map(({ index }) => index.id)
       this.#write(plans, [...new Set([...this.indexes ?? [], ...nowIndexed])])
       if (this.indexes !== this.#header.indexes) {
@@ -133,19 +135,19 @@ export class IndexWriter {
     })
   }
 
-  /** The server must be indexed or marked for each index in `required` afterwards. */
-  #update(indexes: ReadonlyArray<CompiledIndex>, required: ReadonlyArray<string>, state: unknown) {
+  /** The server must be indexed or marked for each index in `requiredIds` afterwards. */
+  #update(indexes: ReadonlyArray<CompiledIndex>, requiredIds: ReadonlyArray<string>, state: unknown) {
     const next = this.#keysOf(state)
     return Effect.flatMapEager(allReads(indexes.map((index) => this.#plan(index, next, "update"))), (plans) => {
       const error = plans.find((plan) => plan.error !== undefined)?.error
       if (error !== undefined) return Effect.succeed(error)
-      const indexed = plans.filter(leavesServerIndexed).map(({ index }) => index.id)
-      if (this.indexes !== undefined || plans.length + required.length > 0) this.#write(plans, indexed)
+      const indexedIds = plans.filter(leavesServerIndexed).map(({ index }) => index.id)
+      if (this.indexes !== undefined || plans.length + requiredIds.length > 0) this.#write(plans, indexedIds)
       this.isNew = false
-      this.#previous = next
-      const lacking = required.filter((id) => !indexed.includes(id))
-      return lacking.length === 0 ? Effect.undefined : Effect.mapEager(this.#newRank, (rank) => {
-        for (const id of lacking) this.#entries(id).mark(rank)
+      this.#previousKeys = next
+      const idsToMark = requiredIds.filter((id) => !indexedIds.includes(id))
+      return idsToMark.length === 0 ? Effect.undefined : Effect.mapEager(this.#newRank, (rank) => {
+        for (const id of idsToMark) this.#entries(id).mark(rank)
         return undefined
       })
     })
@@ -168,11 +170,11 @@ export class IndexWriter {
     return Effect.mapEager(this.#tx.readVersion, (version) => Number(version) + 1)
   }
 
-  /** Writes the plans. Afterwards the server is indexed for exactly the ids in `indexed`. */
-  #write(plans: ReadonlyArray<Plan>, indexed: ReadonlyArray<string>): void {
+  /** Writes the plans. Afterwards the server is indexed for exactly the ids in `indexedIds`. */
+  #write(plans: ReadonlyArray<Plan>, indexedIds: ReadonlyArray<string>): void {
     const tx = this.#tx
     const { definition, keys } = this.#server
-    const isSame = this.indexes?.length === indexed.length && indexed.every((id) => this.#isIndexed(id))
+    const isSame = this.indexes?.length === indexedIds.length && indexedIds.every((id) => this.#isIndexed(id))
     let hasWritten = !isSame
     for (const { change, displaced = [], index: { id }, problem } of plans) {
       if (change === undefined) continue
@@ -193,14 +195,14 @@ export class IndexWriter {
       // A mark makes a host examine the server in the background, and report its problem.
       if (problem !== undefined && !wasIndexed) entries.mark()
       for (const tuid of displaced) this.#entries(id, new ServerKeys(tx.prefix, tuid, definition)).mark()
-      this.#written.set(id, next)
+      this.#writtenEntries.set(id, next)
     }
-    if (!isSame) this.indexes = indexed
+    if (!isSame) this.indexes = indexedIds
     if (!hasWritten || this.isNew) return
     tx.addReadConflict(Bytes.singleKeyRange(keys.header))
     // The state is written only after the transaction's last message. Listing the indexes in the header now makes
     // queries in this transaction use the new entries, instead of computing keys from the old state.
-    if (!isSame && this.#header.version !== "") writeInterimHeader(tx, keys, { ...this.#header, indexes: indexed })
+    if (!isSame && this.#header.version !== "") writeInterimHeader(tx, keys, { ...this.#header, indexes: indexedIds })
   }
 
   /**
@@ -211,9 +213,9 @@ export class IndexWriter {
     const isBackfill = purpose === "backfill"
     const isIndexed = this.#isIndexed(index.id)
     const computed = stateKeys.get(index)!
-    const written = this.#written.get(index.id)
-    const previous = this.#previous?.get(index)
-    const before = previous && Result.getOrUndefined(previous)
+    const writtenEntries = this.#writtenEntries.get(index.id)
+    const previous = this.#previousKeys?.get(index)
+    const oldKeys = previous && Result.getOrUndefined(previous)
     if (Result.isFailure(computed)) {
       const text = computed.failure
       const { server, tuid } = serverIdentity(this.#server)
@@ -225,20 +227,20 @@ export class IndexWriter {
       )
     }
     const keys = [...computed.success]
-    const isSameSchema = written !== undefined || !this.#isMigrated
-    const entriesMatchBefore = isIndexed && !isBackfill && isSameSchema
-    if (entriesMatchBefore && before?.size === keys.length && keys.every((key) => before.has(key))) {
+    const isSameSchema = writtenEntries !== undefined || !this.#isMigrated
+    const entriesMatchOldKeys = isIndexed && !isBackfill && isSameSchema
+    if (entriesMatchOldKeys && oldKeys?.size === keys.length && keys.every((key) => oldKeys.has(key))) {
       return Effect.succeed({ index })
     }
-    const knownEntries = written ?? (this.indexes === undefined ? NO_KEYS : undefined)
+    const knownEntries = writtenEntries ?? (this.indexes === undefined ? NO_KEYS : undefined)
     const read = knownEntries === undefined
-      ? this.#readStored(index, before, computed.success)
+      ? this.#readStored(index, oldKeys, computed.success)
       : Effect.succeed(knownEntries)
     return Effect.flatMapEager(read, (stored): Effect.Effect<Plan> => {
       const next = new Map(keys.map((key) => [key, stored.get(key) ?? 0]))
       const plan = { index, change: { stored, next } }
       if (!index.unique) return Effect.succeed(plan)
-      const isNewKey = (key: Storage.PackedKey) => isIndexed ? !stored.has(key) : !before?.has(key)
+      const isNewKey = (key: Storage.PackedKey) => isIndexed ? !stored.has(key) : !oldKeys?.has(key)
       const kept = isBackfill ? keys : keys.filter((key) => !isIndexed && !isNewKey(key))
       const inserted = isBackfill ? [] : keys.filter(isNewKey)
       for (const key of inserted) next.set(key, 0)
@@ -250,7 +252,7 @@ export class IndexWriter {
   /** Reads the keys that have entries. The entries that will probably change are read too, unless a uniqueness check does. */
   #readStored(
     index: CompiledIndex,
-    before: ReadonlySet<Storage.PackedKey> | undefined,
+    oldKeys: ReadonlySet<Storage.PackedKey> | undefined,
     next: ReadonlySet<Storage.PackedKey>
   ): Effect.Effect<Storage.RankedKeys> {
     const entries = this.#entries(index.id)
@@ -259,8 +261,8 @@ export class IndexWriter {
     // After an earlier update in this transaction, the read waits for no round trip that others could share.
     if (this.#tx.hasSet(this.#server.keys.header)) return read
     return withWarmUp(this.#tx, read, () => {
-      const removed = [...before ?? []].filter((key) => !next.has(key))
-      const added = index.unique ? [] : [...next].filter((key) => !before?.has(key))
+      const removed = [...oldKeys ?? []].filter((key) => !next.has(key))
+      const added = index.unique ? [] : [...next].filter((key) => !oldKeys?.has(key))
       return [...removed, ...added].map((key) => entries.entryKey(key))
     })
   }
@@ -296,7 +298,7 @@ export class IndexWriter {
     })
   }
 
-  /** Sets in `next` the ranks of the keys that the server already had, and finds duplicates (`storage.ts`). */
+  /** Ranks, in `next`, the unique keys that the server had before it was indexed, and finds who else has them. */
   #rankKeptKeys(
     index: CompiledIndex,
     kept: ReadonlyArray<Storage.PackedKey>,

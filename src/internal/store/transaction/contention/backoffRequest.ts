@@ -2,19 +2,20 @@
  * Keeps a slow transaction from losing every conflict (decision 49). Suppose that it reads a server and needs 100 ms to
  * commit, while the server's busy host in another process commits every 10 ms. No attempt would ever succeed.
  *
- * Such a _starving_ transaction writes a request to the `backoff` key of each server that it uses. Writers in other
- * processes find the request, and _back off_: they wait for its `millis`. The code calls a server an `object`.
+ * Such a _starving_ transaction therefore writes a request, such as "wait 200 ms", to the `backoff` key of each server
+ * (`object`) that it uses. Writers in other processes find the request, and _back off_: they wait for that long.
  *
  * Owner: a transaction that writes to a contended server has one `Requester` (`reservation.ts`). For each server,
  * the tenant layer remembers until when it must let another process write first.
  *
- * 1. If several transactions starve, the one that has waited longest goes first. Its `ticket` is the store's commit
+ * 1. If several transactions starve, the one that has waited longest goes first. So each takes a `ticket`: the store's
  *    version when it first looks for a request, once it has its turn in its own process. A transaction with an older
  *    ticket than a request's ignores that request, and replaces it if it starves. All others back off.
  * 2. Every writer of a server reads the backoff key with a conflict, so a request also stops the attempts in flight.
- * 3. A process backs off once for a request, from the time at which one of its transactions finds it. It does not back
- *    off for its own.
- * 4. A commit clears a request whose backoff has ended in its process. Until then, the requester does not renew it.
+ * 3. A process backs off only once for each request, however many of its transactions find it. The wait begins when the
+ *    first one does. A process does not back off for its own request.
+ * 4. Once a process has waited out a request, its next commit to that server clears the request. The requester writes
+ *    no new request while its last one is still stored.
  * 5. A request is first written with a read conflict, so that it replaces no older one unseen. After a failure it is
  *    written without one, because the requests of a slow process would otherwise always lose to those of faster ones.
  */
@@ -105,7 +106,7 @@ export class Requester {
     this.#clock = clock
   }
 
-  /** Lets all transactions that wait now go first. */
+  /** Gives up this transaction's seniority (1), so that all transactions that wait now go first. */
   dropTicket(): void {
     this.#ticket = undefined
   }
@@ -114,10 +115,10 @@ export class Requester {
    * Returns whether an attempt may commit, which it may not if it must back off. It also clears this process's own
    * requests, and those whose backoffs have ended.
    */
-  admit(tx: Attempt, uses: ReadonlyMap<string, ServerUse>, requests: FoundRequests): boolean {
+  admit(tx: Attempt, servers: ReadonlyMap<string, ServerUse>, requests: FoundRequests): boolean {
     if (requests === undefined && !this.#hasRequested) return true
     let mayCommit = true
-    for (const [id, { isWritten, list, object }] of uses) {
+    for (const [id, { isWritten, list, object }] of servers) {
       const request = requests?.get(id)
       if (request === undefined) {
         // An attempt does not read the backoff key of an object that it only reads.
@@ -129,17 +130,18 @@ export class Requester {
   }
 
   /**
-   * Waits for the requests of older transactions, and then makes at most one of its own. `neededMillis` returns the duration
-   * of an attempt if the transaction starves, and otherwise 0. `onWait` is told the length of each wait.
+   * Waits for the requests of older transactions, and then makes at most one of its own. `starvedAttemptMillis` returns
+   * the duration of an attempt if the transaction starves, and otherwise 0. `onWait` is told the length of each wait.
    */
   backOff(
     runSeparately: RunSeparately,
-    uses: ReadonlyArray<ServerUse>,
-    neededMillis: () => number,
+    servers: ReadonlyArray<ServerUse>,
+    starvedAttemptMillis: () => number,
     onWait: (millis: number) => void
   ): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
-      const check = (isBlind: boolean) => runSeparately((tx) => this.#findOrRequest(tx, uses, neededMillis(), isBlind))
+      const check = (isBlind: boolean) =>
+        runSeparately((tx) => this.#findOrRequest(tx, servers, starvedAttemptMillis(), isBlind))
       while (true) {
         const wait = (yield* check(false)) ?? (yield* check(true))
         if (wait === undefined || wait.millis === 0) return
@@ -152,11 +154,13 @@ export class Requester {
 
   /**
    * Reads the backoff keys, and writes a request if the transaction starves and need not wait for another. `isBlind`
-   * reads without a conflict (invariant 5). Returns how long to wait, and whether it has written a request.
+   * reads without a conflict (invariant 5). Returns how long to wait. `isOwn` says that it has written a request.
    */
-  #findOrRequest(tx: Attempt, uses: ReadonlyArray<ServerUse>, neededMillis: number, isBlind: boolean) {
+  #findOrRequest(tx: Attempt, servers: ReadonlyArray<ServerUse>, starvedAttemptMillis: number, isBlind: boolean) {
     return Effect.gen({ self: this }, function*() {
-      const values = yield* allReads(uses.map(({ object }) => tx.get(object.backoff, isBlind ? "snapshot" : undefined)))
+      const values = yield* allReads(
+        servers.map(({ object }) => tx.get(object.backoff, isBlind ? "snapshot" : undefined))
+      )
       // The reads have brought the version. Before them, it would cost PostgreSQL a query of its own.
       const version = yield* tx.readVersion
       const ticket = this.#ticket ??= version
@@ -164,18 +168,20 @@ export class Requester {
       // The servers that have no request, or one that this transaction may replace.
       const requestable: Array<ServerUse> = []
       let millis = 0
-      for (const [index, use] of uses.entries()) {
+      for (const [index, server] of servers.entries()) {
         const found = decode(values[index])
-        if (found === undefined) requestable.push(use)
+        if (found === undefined) requestable.push(server)
         if (found === undefined || isOwn(tx, found)) continue
-        if (use.list.backoff?.id !== found.id) use.list.backoff = { id: found.id, endMillis: nowMillis + found.millis }
-        if (this.#hasOlderTicketThan(found)) requestable.push(use)
-        else millis = Math.max(millis, use.list.backoff.endMillis - nowMillis)
+        if (server.list.backoff?.id !== found.id) {
+          server.list.backoff = { id: found.id, endMillis: nowMillis + found.millis }
+        }
+        if (this.#hasOlderTicketThan(found)) requestable.push(server)
+        else millis = Math.max(millis, server.list.backoff.endMillis - nowMillis)
       }
-      if (millis > 0 || requestable.length === 0 || neededMillis === 0) return { millis, isOwn: false }
+      if (millis > 0 || requestable.length === 0 || starvedAttemptMillis === 0) return { millis, isOwn: false }
       const attemptId = Bytes.toLatin1(tx.attemptId)
       const id = (getOwnIds(tx.keyspace.services).prefix ??= attemptId) + attemptId
-      const request = { id, ticket, millis: Math.min(MAX_BACKOFF_MILLIS, 2 * Math.ceil(neededMillis)) }
+      const request = { id, ticket, millis: Math.min(MAX_BACKOFF_MILLIS, 2 * Math.ceil(starvedAttemptMillis)) }
       this.#hasRequested = true
       for (const { object } of requestable) tx.set(object.backoff, encode(request))
       // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
