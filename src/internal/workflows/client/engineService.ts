@@ -119,7 +119,8 @@ const deferredDone = Effect.fnUntraced(function*(
   const bytes = packValue(stored).length
   // Records where the execution completed its own deferred, so that an operator's retry can discard it.
   frame?.run.loop.note(Layout.toEventKey(path), frame.call?.wait.key)
-  // An activity completes a deferred of its own execution under the lease too.
+  // If an activity completes a deferred of its own execution, `stage` adds the write to the run's next commit, which
+  // checks the run's lease.
   yield* frame?.call === undefined
     ? operate(engine, kind, address, write, bytes)
     : frame.run.calls.stage(frame.call, ["value", kind], bytes, write)
@@ -173,8 +174,9 @@ const addRegistered = (
   )
 
 /**
- * Resumes an execution, unless it would repeat a compensation after twelve hours, when the provider may have forgotten
- * the idempotency key. Effect's `resume` cannot fail, so that refusal is only logged.
+ * Resumes an execution, unless that would repeat a compensation, such as a refund, more than twelve hours after its
+ * first attempt. The payment provider may have forgotten the idempotency key by then, and would refund twice. Effect's
+ * `resume` cannot fail, so that refusal is only logged.
  */
 const resumeUnlessExpired = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
   const { problem } = (yield* readState(tx, address)) ?? {}
@@ -188,12 +190,15 @@ const resumeUnlessExpired = Effect.fnUntraced(function*(tx: Attempt, address: Ad
 export const RegisteredWorkflows = new Registry<RegisteredWorkflow>("workflow")
 
 export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {
+  // `closed` opens when this layer closes, and interrupts the callers that wait for an execution. `stopped` also opens
+  // if the tenant's layer stops first, and wakes those callers, because their watches would no longer fire.
   const engine: Engine = { tenant, closed: yield* Latch.make(), stopped: yield* Latch.make(), registered: new Map() }
   yield* withTenantScope(tenant, Effect.addFinalizer(() => engine.stopped.open))
   yield* Effect.addFinalizer(() => engine.closed.open)
   if ((yield* CurrentDryRun) === undefined) {
     yield* startCleaner(tenant, settings.retentionMillis)
   }
+  // The calls of `execute` that are waiting. The worker logs an execution's failure if nobody is known to await it.
   const callers = new Callers()
   const cache = new RunCache(settings.maxCachedRuns, yield* CurrentCacheBudget)
   const interrupt = (mode: "safe" | "unsafe") => ({ _tag: workflow }: Workflow.Any, id: string) =>

@@ -71,7 +71,10 @@ const leavesServerIndexed = ({ error, problem }: Plan): boolean =>
   error === undefined && problem?.kind !== "invalidKeys"
 
 export class IndexWriter {
-  /** The header's `indexes`. The array is replaced whenever it changes. */
+  /**
+   * The header's list of the indexes for which the server is indexed. The array is replaced whenever it changes.
+   * `undefined` means that no index has ever stored a row about the server, so there are no entries or marks to read.
+   */
   indexes: ReadonlyArray<string> | undefined
   /** Whether the server is not stored, and no update has succeeded. */
   isNew: boolean
@@ -188,7 +191,9 @@ export class IndexWriter {
       for (const key of removed) entries.remove(key)
       for (const [key, rank] of added) entries.add(key, rank)
       if (removed.length + added.length > 0) hasWritten = true
-      // Only a key whose rank is above 0 can be a duplicate.
+      // A server's mark, and the rows in which the backfill reports it as skipped or as a duplicate, are obsolete once
+      // it becomes indexed, or gives up its last possible duplicate (`isRepaired`). Only a key whose rank is above 0
+      // can be a duplicate. `clearPending` deletes those rows, but keeps the report of a problem that remains.
       const isRepaired = removed.some((key) => stored.get(key)! > 0) && [...next.values()].every((rank) => rank === 0)
       const mayHaveObsoleteRows = wasIndexed ? isRepaired : !this.isNew
       if (mayHaveObsoleteRows) entries.clearPending(problem !== undefined)
