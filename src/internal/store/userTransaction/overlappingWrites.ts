@@ -1,9 +1,9 @@
 /**
  * Finds the writes that overlap each of several range reads, without comparing every write with every read.
  *
- * `transactWith` runs inside the application's own SQL transaction. Its writes are first stored in a list, and reach
- * the store's rows only after the COMMIT. A read would miss them, so the statement that runs several reads also returns
- * one list of such writes. Each read must then apply those in its own range (`callReader.ts`).
+ * `transactWith` runs inside the application's own SQL transaction, and its writes reach the store's rows only some
+ * time after the COMMIT. A read would miss such writes, of its own transaction or of a committed one, so the statement
+ * that runs several reads also returns one list of them. Each read applies those in its own range (`callReader.ts`).
  */
 import type { KeyRange } from "../../../Backend.ts"
 import { countBefore } from "../../base/collections/binarySearch.ts"

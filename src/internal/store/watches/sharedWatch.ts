@@ -7,7 +7,8 @@
  * worker begin to wait, for a change that has already happened.
  *
  * Only the few keys of a job type use this module. `keyWatcher.ts` serves any number of keys, but wakes its subscribers
- * one transaction later, because it does not know what they have read.
+ * one transaction later, because it does not know what they have read. Its keys must also have values, and may have
+ * to share a watch or be polled.
  *
  * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. One _watching fiber_ reads
  * and watches the key. It runs in the runtime's scope and is active only while there are listeners.

@@ -1,8 +1,8 @@
 /**
  * Transactions that write the same server (an _object_) wait in that object's list, and those that have waited share
  * one commit (`reservation.ts`). If many objects are contended, that still makes many small commits. The _common list_
- * is one more wait list, whose transactions share one commit although they share no object. This module decides which
- * transactions join it.
+ * is one more wait list, whose transactions share one commit although they share no object. Their process then takes
+ * turns with the other processes as a whole. This module decides which transactions join the list.
  *
  * A transaction on one object joins if the object is busy (several transactions waited for it a moment ago) and has
  * recently had a conflict. One on several objects joins if either holds for one of them.
