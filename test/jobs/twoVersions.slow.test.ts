@@ -1,11 +1,13 @@
 /**
  * Tests two versions of an application whose limits per key differ. The old one holds a key that is at its limit. The new
- * one would allow that key another job, but something else keeps it from starting the job.
+ * one would allow that key another job, but something else keeps it from starting the job. Two clocks can disagree about a
+ * limit in the same way.
  */
 import { assert } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { Backend, Jobs } from "effect-dgen"
 import { interceptCommits } from "../support/commits.ts"
+import { withClockOffset } from "../support/setClock.ts"
 import { addJobs, assertConsistent, makeWork, memoryTest, Runs, StoreCounts, type Work } from "./queues.ts"
 import { acceptNow } from "./support.ts"
 
@@ -47,4 +49,23 @@ memoryTest("a worker that cannot decode a held key's job does not end the hold i
   const other = Jobs.make("work", { data: Schema.String.check(Schema.isMinLength(10)), ...NEW })
   const commits = yield* countCommits(new Runs(() => "1 hour"), other)
   assert.isAtMost(commits, 10 * SECONDS)
+})
+
+memoryTest("two workers whose clocks differ do not end and remake a hold in a busy loop", function*() {
+  const work = makeWork({ ...OPTIONS, rateLimitPerConcurrencyKey: { limit: 1, window: "10 seconds" } })
+  const slow = interceptCommits(yield* Backend.Backend, (_, commit) => Effect.tap(commit, Effect.sleep(10)))
+  const [runs, counts] = [new Runs(() => "1 hour"), new StoreCounts()]
+  // After an expired lease, a job's last attempt runs alone. The worker whose clock is ahead then starts no other job.
+  yield* Effect.andThen(addJobs(work, "crashed"), acceptNow(work))
+  const start = Effect.provideService(counts.of(runs.startWorker(work, 5)), Backend.Backend, slow)
+  yield* withClockOffset({ aheadMillis: 5_000 }, start)
+  while (runs.running("crashed") === 0) yield* Effect.sleep("1 second")
+  yield* Effect.andThen(addJobs(work, "key", 2), counts.of(runs.startWorker(work, 5)))
+  // From now on, the key's rate has room by one clock, but not by the other. A further job wakes both workers.
+  yield* Effect.andThen(Effect.sleep("5500 millis"), addJobs(work, "key"))
+  counts.commits = 0
+  yield* Effect.sleep(1_000 * SECONDS)
+  assert.isAtMost(counts.commits, 10 * SECONDS)
+  yield* Effect.sleep("2 seconds")
+  assert.strictEqual(runs.running("key"), 2)
 })

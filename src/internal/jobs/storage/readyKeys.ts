@@ -161,18 +161,22 @@ const restoreMarker = (jobScope: JobScope, concurrencyKey: Tuple.Element, level:
 const limitsIdOf = ({ maxRunningPerConcurrencyKey, rateLimitPerConcurrencyKey: rate }: JobTypeModel): number =>
   Bytes.hash(`${maxRunningPerConcurrencyKey} ${rate?.limit} ${rate?.windowMillis}`)
 
-const endHold = (jobScope: JobScope, concurrencyKey: Tuple.Element, hold: Hold): void => {
+const endHold = (jobScope: JobScope, concurrencyKey: Tuple.Element, hold: Hold, restore = restoreMarker): void => {
   const { keys, tx } = jobScope
   Holds.of(keys).clear(tx, [concurrencyKey])
   HoldEnds.of(keys).clear(tx, [hold.limitsId, hold.untilMillis, concurrencyKey])
-  for (const level of hold.levels) restoreMarker(jobScope, concurrencyKey, level)
+  for (const level of hold.levels) restore(jobScope, concurrencyKey, level)
 }
 
-/** Ends the hold of a key, if it has one. */
-export const resume = (jobScope: JobScope, concurrencyKey: Tuple.Element): Effect.Effect<void> =>
+/** Ends the hold of a key, if it has one. `restore` writes its markers, and by default also wakes the idle workers. */
+export const resume = (
+  jobScope: JobScope,
+  concurrencyKey: Tuple.Element,
+  restore = restoreMarker
+): Effect.Effect<void> =>
   Effect.mapEager(
     Holds.of(jobScope.keys).get(jobScope.tx, [concurrencyKey]),
-    (hold) => hold && endHold(jobScope, concurrencyKey, hold)
+    (hold) => hold && endHold(jobScope, concurrencyKey, hold, restore)
   )
 
 /** Ends the hold of a key if it waits for the end of a run. */
@@ -300,7 +304,13 @@ const endDueHolds = Effect.fnUntraced(function*(jobScope: JobScope, maxForeign: 
   // The columns of these rows are `[limitsId, end time, concurrency key]`.
   const ended = hasEndedForeign ? [...due, ...foreign] : due
   for (const row of ended) ends.remove(tx, row)
-  yield* allReads(ended.filter(Table.isIntact).map(({ key }) => resume(jobScope, key[2])))
+  // The end of a due hold wakes nobody (invariant 5). A worker whose clock is behind would hold the key again at once,
+  // and the two would repeat that in a busy loop.
+  yield* allReads(
+    ended.filter(Table.isIntact).map((row) =>
+      resume(jobScope, row.key[2], due.includes(row) ? setMarker : restoreMarker)
+    )
+  )
   const hasMoreForeign = hasEndedForeign ? others.some(({ length }) => length === maxForeign) : foreign.length > 0
   const nextForeignMillis = hasEndedForeign ? tx.timeMillis + FOREIGN_HOLDS_DELAY_MILLIS : foreignFromMillis
   const nextEndMillis = nextMillis === NEVER ? Infinity : nextMillis
