@@ -8,7 +8,7 @@ import { build as buildDashboard } from "../dashboard.mjs"
 import { readText } from "../portable.mjs"
 
 const { bin, exports } = JSON.parse(readText("package.json"))
-const toModule = (file) => file.replace(/^\.\/dist\/|\.js$/g, "")
+const toModule = (file) => file.replace(/^(?:\.\/)?dist\/|\.js$/g, "")
 const exported = Object.values(exports).flatMap((target) => target.default ?? []).map(toModule)
 
 // A barrel keeps its `export * as` statements. Rolldown would replace them with objects, from which an application's

@@ -35,9 +35,10 @@ const [sqliteBackup, sqliteRestore, dump, restore, fdbBackup, fdbRestore, move, 
 )
 const [restoreCopy, restoreTenant, ...otherRestores] = blocksOf("how-to/partial-restore")
 const [vacuum, ...otherSqlite] = blocksOf("operations/sqlite")
-const [grantApp, grantReaders, memory, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
+const [grantApp, grantReaders, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
+const [memory] = blocksOf("decisions/0021-postgres", "sql")
 const [installRoutines, subscribe, switchOver, ...otherPostgres] = blocksOf("operations/postgresql")
-const [pause, resume, check, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)[^`]+/gm)!
+const [pause, resume, check, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)npx [^`]+/gm)!
 
 const makeShell = (variables: NodeJS.ProcessEnv = {}) => {
   skipUnless("bash")
