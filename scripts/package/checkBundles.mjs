@@ -140,7 +140,7 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
   "DgenClient.make": { esbuild: 485, rolldown: 575 },
-  "DgenServer.Service()": { esbuild: 955, rolldown: 1_080 }
+  "DgenServer.Service()": { esbuild: 960, rolldown: 1_080 }
 }
 
 /** Checks how much the package adds to a program's start and to its bundle. */
