@@ -99,7 +99,7 @@ describe("tuple encoding", () => {
       Effect.sync(() => {
         if (loneSurrogate.test(text)) return
         const elements = [text, number, integer, -integer]
-        assert.strictEqual(hex(Tuple.pack(elements)), hex(fdbTuple.pack(elements)))
+        assert.strictEqual(hex(Tuple.pack(elements)), hex(fdbTuple.pack(elements.map(toFdbTuple))))
       }),
     runs(1000)
   )
