@@ -69,3 +69,18 @@ memoryTest("two workers whose clocks differ do not end and remake a hold in a bu
   yield* Effect.sleep("2 seconds")
   assert.strictEqual(runs.running("key"), 2)
 })
+
+memoryTest("a job starts after the old worker has replaced the new version's hold and shut down", function*() {
+  const rate = { ...OPTIONS, rateLimitPerConcurrencyKey: { limit: 1, window: "10 seconds" } } as const
+  const [before, after] = [makeWork(rate), makeWork({ ...rate, maxRunningPerConcurrencyKey: 1 })]
+  const runs = new Runs(() => "5 seconds")
+  const stopOld = yield* runs.startWorker(before, 1)
+  yield* Effect.andThen(addJobs(before, "key", 2), Effect.sleep("1 second"))
+  // The new worker holds the key until the first job ends, so it sleeps without a time limit.
+  yield* runs.startWorker(after, 1)
+  // The old worker ends that job, and holds the key until its rate has room.
+  yield* Effect.andThen(Effect.sleep("5 seconds"), stopOld)
+  yield* Effect.sleep("5 seconds")
+  assert.lengthOf(runs.startsOf("key"), 2)
+  yield* assertConsistent
+})
