@@ -1,6 +1,6 @@
 /** What a tenant layer does after its store may have lost commits, and when its tenant is created or removed. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Fiber, Layer, Scope } from "effect"
+import { Effect, Exit, Fiber, Layer, Metric, Scope } from "effect"
 import { Backend, Tenant, Transaction } from "effect-dgen"
 import * as Directory from "../../../src/internal/backend/shared/directory.ts"
 import type { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
@@ -21,6 +21,19 @@ race("an idle layer repairs its rows after each failover", function*() {
   let runs = 0
   yield* addStep(Effect.sync(() => void runs++))
   for (const count of [1, 2]) yield* Effect.andThen(failOver, untilTrue(() => runs === count))
+})
+
+race("the counter of the store's changes starts at 0, and counts each failover even in an idle layer", function*() {
+  const withRegistry = Effect.provideService(Metric.MetricRegistry, new Map())
+  const changes = Effect.map(
+    withRegistry(Metric.snapshot),
+    (metrics) => metrics.flatMap(({ id, state }) => id === "effect_dgen_store_changes_total" ? [state] : [])
+  )
+  yield* withRegistry(Layer.build(Tenant.layer(["counted"])))
+  for (const count of [0, 1, 2]) {
+    assert.deepStrictEqual(yield* changes, [{ count, incremental: true }])
+    yield* failOver
+  }
 })
 
 race("a transaction waits for the repairs, also for those after a failover during the recovery", function*() {

@@ -121,6 +121,7 @@ const CASES: ReadonlyArray<readonly [series: Record<string, string>, ...alerts: 
   [{ consumers_ended_total: "0x12 1x2" }, "DgenStoppedServer"],
   [{ internal_errors_total: "0x12 1x2" }, "DgenInternalError"],
   [{ host_limits_reached_total: "0x12 1x2" }, "DgenHostLimit"],
+  [{ store_changes_total: "0x12 1x2" }, "DgenStoreChanged"],
   [{ jobs_oldest_age_millis: "0+60000x15" }, "DgenJobBacklog"],
   [{ oldest_message_age_millis: "0+60000x15" }, "DgenMessageBacklog"],
   [{ timer_lateness_millis: "0+60000x15" }, "DgenLateTimer"],
