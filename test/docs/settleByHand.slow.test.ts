@@ -1,10 +1,10 @@
 /** Follows "Settle by hand" with the CLI, after each way to give up or terminate that the page describes. */
-import { assert, it } from "@effect/vitest"
-import { Effect, Option, Schedule, Schema, type Scope } from "effect"
+import { assert, it, vi } from "@effect/vitest"
+import { Effect, Layer, Option, Schedule, Schema, type Scope } from "effect"
 import { DgenWorkflow, Jobs, type Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { until, untilTrue } from "../support/until.ts"
-import { commandsOf, deploy, makeStore } from "./repairsPage.ts"
+import { commandsOf, deploy, makeStore, PAGE } from "./repairsPage.ts"
 
 const Order = Workflow.make("Order", {
   payload: {},
@@ -24,6 +24,7 @@ const makeShop = () => {
     refundKeys: new Set<string>(),
     underWay: [] as Array<() => void>,
     stock: 1,
+    hasShipped: false,
     refund: (key: string) => void shop.paid.set(key, shop.paid.get(key)! - 100)
   }
   const call = (answer: Answer, arrive: () => void): Effect.Effect<void, unknown> => {
@@ -55,20 +56,41 @@ const makeShop = () => {
 
 type World = ReturnType<typeof makeShop> & Pick<ReturnType<typeof makeStore>, "cli">
 
-const [GIVE_UP, TERMINATE, GET] = commandsOf("Settle by hand") as [string, string, string]
+const [GIVE_UP, TERMINATE, GET, INTERRUPT] = commandsOf("Settle by hand") as [string, string, string, string]
+const [RESUME, RESUME_BY_FORCE] = commandsOf("Resume a compensation after twelve hours") as [string, string]
 const [INTERRUPT_UNSAFE, TERMINATE_LISTING] = commandsOf("Terminate an execution") as [string, string]
 
 const keysIn = (output: string) => Array.from(output.matchAll(/"charge" with the key ([^\s,]+)/g), ([, key]) => key!)
 
-/** Takes the five steps, and returns the execution's status. */
+const untilEnded = ({ cli }: World, get: string) =>
+  until(cli(get), (text) => /^status +(succeeded|failed|interrupted)/m.test(text))
+
+/** Takes the fifth step for the execution that `shown` describes. */
+const endChildren = (world: World, shown: string): Effect.Effect<void, unknown, any> =>
+  Effect.forEach(
+    shown.matchAll(/ child +(\w+ [0-9a-f]{32})/g),
+    Effect.fnUntraced(function*([, child]) {
+      const [interrupt, get] = [INTERRUPT, GET].map((command) => command.replace("WORKFLOW EXECUTION_ID", child!))
+      yield* world.cli(interrupt!)
+      yield* endChildren(world, yield* untilEnded(world, get!))
+    }),
+    { discard: true }
+  )
+
+/** Takes the page's steps, and returns the execution's status. */
 const settleByHand = Effect.fnUntraced(function*(world: World, command: string) {
   const { cli, paid, refund, underWay } = world
-  const keys = keysIn(yield* cli(command))
-  const shown = yield* until(cli(GET), (text) => /^status +(succeeded|failed|interrupted)/m.test(text))
+  const output = yield* cli(command)
+  assert.include(output, `${PAGE}#settle-by-hand`)
+  const keys = keysIn(output)
+  const shown = yield* untilEnded(world, GET)
   assert.deepStrictEqual(keysIn(shown.match(/^not undone .*/gm)!.join()), keys)
   const status = /^status +(\w+)/m.exec(shown)![1]
   if (status === "succeeded") return status
+  assert.match(output, /work that was in progress.*shipped and is not recalled, undo nothing.*check each child/s)
   for (const arrive of underWay.splice(0)) arrive()
+  if (world.hasShipped) return status
+  yield* endChildren(world, shown)
   for (const key of keys) if (paid.get(key) === 100) refund(key)
   if (/ take +1 +succeeded/.test(shown) && !/ return +1 +succeeded/.test(shown)) world.stock++
   return status
@@ -148,3 +170,89 @@ test(
     assert.deepStrictEqual([[...world.paid.values()], world.stock], [[100], 0])
   })
 )
+
+test(
+  "after terminate while the parcel is leaving, the order stays paid",
+  Effect.fnUntraced(function*(world) {
+    const ship = Activity.make({
+      name: "ship",
+      execute: Effect.suspend(() => (world.underWay.push(() => void (world.hasShipped = true)), Effect.never))
+    })
+    const stop = yield* start(() => Effect.andThen(world.pay, ship))
+    yield* Effect.andThen(untilTrue(() => world.underWay.length === 1), stop)
+    yield* Effect.andThen(start(() => wait("audit")), untilShown(world, /^problem .*workflows terminate/m))
+    assert.strictEqual(yield* settleByHand(world, TERMINATE), "interrupted")
+    assert.notInclude(yield* world.cli(GET), "ship  ")
+    assert.deepStrictEqual([[...world.paid.values()], world.stock], [[100], 0])
+  })
+)
+
+const Refund = Workflow.make("Refund", { payload: { charge: Schema.String }, idempotencyKey: ({ charge }) => charge })
+
+const Approval = DurableDeferred.make("approval")
+
+for (const command of ["give-up", "terminate"]) {
+  test(
+    `after ${command}, a child that a compensation has started does not refund on top of the refund by hand`,
+    Effect.fnUntraced(function*(world) {
+      let token: DurableDeferred.Token | undefined
+      yield* deploy(Layer.orDie(Refund.toLayer(Effect.fnUntraced(function*({ charge }) {
+        token = yield* DurableDeferred.token(Approval)
+        yield* DurableDeferred.await(Approval)
+        yield* Activity.make({ name: "refund", execute: Effect.sync(() => world.refund(charge)) })
+      }))))
+      world.compensate = command === "give-up" ? "rejected" : "delayed"
+      const refundInChild = (charge: string) => Refund.execute({ charge }, { discard: command === "give-up" })
+      yield* start(() =>
+        Effect.andThen(Workflow.withCompensation(world.pay, (charge) => Effect.asVoid(refundInChild(charge))), soldOut)
+      )
+      yield* untilTrue(() => token !== undefined)
+      yield* command === "give-up" ? untilShown(world, /^problem/m) : world.cli(INTERRUPT_UNSAFE)
+      yield* settleByHand(world, command === "give-up" ? GIVE_UP : TERMINATE)
+
+      yield* DurableDeferred.succeed(Approval, { token: token!, value: undefined })
+      yield* untilEnded(world, `workflows get Refund ${[...world.paid.keys()][0]}`)
+      assertSettled(world)
+    })
+  )
+}
+
+/** The CLI reads the system's clock, so a test clock would not do. */
+const skipHours = (hours: number) =>
+  Effect.acquireRelease(
+    Effect.sync(() => {
+      const now = Date.now
+      return vi.spyOn(Date, "now").mockImplementation(() => now() + hours * 3_600_000)
+    }),
+    (spy) => Effect.sync(() => spy.mockRestore())
+  )
+
+for (const hasSupportRefunded of [true, false]) {
+  test(
+    `after twelve hours ${
+      hasSupportRefunded ? "and a refund by hand" : "without a refund"
+    }, the customer is refunded once`,
+    Effect.fnUntraced(function*(world) {
+      world.compensate = "timedOut"
+      const body = () => Effect.andThen(world.pay, soldOut)
+      const stop = yield* start(body)
+      yield* Effect.andThen(untilShown(world, /^problem .*has crashed/m), stop)
+      // No attempt of the engine's refund has reached the provider, so nothing is stored under the refund's key.
+      world.underWay.length = 0
+      const [charge] = [...world.paid.keys()] as [string]
+      if (hasSupportRefunded) world.refund(charge)
+      yield* skipHours(13)
+      world.compensate = "ok"
+      yield* Effect.andThen(start(body), untilShown(world, /^problem .*is not tried again.*more than 12 hours ago/m))
+
+      const { message } = yield* Effect.flip(world.cli(RESUME))
+      assert.match(
+        message,
+        /settleTime.*no refund is pending.*charge's status.*#resume-a-compensation-after-twelve-hours/s
+      )
+      if (world.paid.get(charge) === 0) yield* settleByHand(world, GIVE_UP)
+      else yield* Effect.andThen(world.cli(RESUME_BY_FORCE), untilEnded(world, GET))
+      assertSettled(world)
+    })
+  )
+}

@@ -103,7 +103,12 @@ workflowSuite("giveUp", (test) => {
       })
       assert.match(answer.advice, /settleTime.*status at the provider/)
       const { isInterrupting, unsettled } = yield* untilStatus("failed")
-      assert.deepStrictEqual([unsettled, isInterrupting, log], [answer, false, ["stock", "undo stock"]])
+      // The advice to wait for the end is gone.
+      assert.isTrue(answer.advice.endsWith(`. ${unsettled!.advice}`))
+      assert.deepStrictEqual([{ ...unsettled, advice: answer.advice }, isInterrupting, log], [answer, false, [
+        "stock",
+        "undo stock"
+      ]])
     })
   )
 
@@ -193,7 +198,7 @@ workflowSuite("terminate", (test) => {
       yield* Effect.all([start(), untilWaiting("gate"), old.stop, stopByDeploy])
       const first = yield* terminate
       assert.deepInclude(first.requests[0], { name: "card", key: keys[0]! })
-      assert.match(first.advice, /only if it ends as interrupted.*Other steps may need undoing by hand too/)
+      assert.match(first.advice, /If it has succeeded, undo nothing.*Other steps and finalizers may need work by hand/)
       assert.deepStrictEqual(yield* terminate, first)
       yield* Effect.all([resume, interrupt(false), startFlow(order)])
       const { isTerminated, unsettled } = yield* untilStatus("interrupted")
@@ -258,7 +263,7 @@ workflowSuite("terminate", (test) => {
     yield* Effect.all([start(), untilTrue(() => log.includes("notify")), old.stop, interrupt(true)])
     const answer = yield* terminate
     assert.deepStrictEqual(namesOf(answer), ["card"])
-    assert.include(answer.advice, "only if it ends as interrupted")
+    assert.include(answer.advice, "If it has succeeded, undo nothing")
     return order
   })
 

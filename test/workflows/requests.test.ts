@@ -364,7 +364,7 @@ const untilExpired = Effect.fnUntraced(function*(duration: Duration.Input) {
   assert.strictEqual((yield* after(duration)).status, "stopped")
   const { error, remedy } = (yield* Admin.tenants.problems()).items[0]!
   assert.match(error!, /is not tried again: .*more than 12 hours ago/)
-  assert.match(remedy, /^Ask the provider.*workflows give-up.*Otherwise.*workflows resume --force/)
+  assert.match(remedy, /^Wait for the settleTime.*charge's status.*resume --force.*Otherwise.*workflows give-up/)
   return error!
 })
 
@@ -444,14 +444,14 @@ test(
 )
 
 test(
-  "resume refuses to repeat an expired refund, shows its keys, and says to ask the provider",
+  "resume refuses to repeat an expired refund, shows its keys, and says to check the charge's status",
   Effect.fnUntraced(function*(bank) {
     yield* Effect.andThen(refundAcross(bank, TestClock.adjust("2 days")), untilExpired("1 second"))
     const before = yield* after(1)
     assert.isTrue(before.problem?.isExpired)
     const refusal = yield* Effect.flip(resume)
     assert.deepInclude(refusal, { _tag: "OperationRefused", reason: "keyExpired" })
-    assert.match(refusal.message, /Ask the provider.*workflows resume --force/)
+    assert.match(refusal.message, /charge's status.*workflows resume --force/)
     for (const key of [...bank.keys.send, ...bank.keys.compensate]) assert.include(refusal.message, key)
     assert.deepStrictEqual([yield* after("1 hour"), bank.count("compensate")], [before, 1])
   })
@@ -477,7 +477,7 @@ test(
     assert.deepStrictEqual([yield* after("1 hour"), bank.count("compensate")], [before, 1])
     const warnings = logs.filter((line) => line.includes("is not resumed"))
     assert.lengthOf(warnings, 1)
-    assert.match(warnings[0]!, /more than 12 hours ago.*Ask the provider.*workflows resume --force/)
+    assert.match(warnings[0]!, /more than 12 hours ago.*charge's status.*workflows resume --force/)
   })
 )
 

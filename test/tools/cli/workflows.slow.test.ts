@@ -267,7 +267,7 @@ it.live("the CLI asks before it terminates or forces a resume, and prints the ke
   })
   return Effect.gen(function*() {
     yield* Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), untilTrue(() => keys.length === 2))
-    assert.include((yield* Effect.flip(cli("resume", "--force"))).message, "ask the provider first")
+    assert.include((yield* Effect.flip(cli("resume", "--force"))).message, "charge's status")
     assert.include((yield* Effect.flip(cli("terminate"))).message, "`workflows interrupt --unsafe`")
     yield* cli("interrupt", "--unsafe", "--yes")
     assert.match((yield* Effect.flip(cli("terminate"))).message, /even after a rollback.*Terminate workflow "Flow"/)
@@ -275,6 +275,6 @@ it.live("the CLI asks before it terminates or forces a resume, and prints the ke
     assert.include(yield* cli("terminate", "--yes"), `terminated. Not undone: ${request}.`)
     const shown = yield* until(cli("get"), (text) => /status +interrupted, terminated by an operator/.test(text))
     assert.include(shown, request)
-    assert.match(shown, /by hand .*Other steps may need undoing by hand too/)
+    assert.match(shown, /by hand .*Other steps and finalizers may need work by hand too/)
   }).pipe(application(filename, () => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))))
 })

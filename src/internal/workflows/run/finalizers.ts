@@ -75,9 +75,11 @@ export const dieAsGivenUp: Effect.Effect<never> = Effect.suspend(() =>
 )
 
 export const EXPIRY_REMEDY =
-  "Ask the provider whether the compensation has arrived. If it has, give the compensation up with " +
-  "`workflows give-up`, which lets the execution go on without it. Otherwise fix the cause and run " +
-  "`workflows resume --force`, which tries the compensation for another 12 hours."
+  "Wait for the settleTime, which is five minutes by default, and until no refund is pending. Judge a refund by " +
+  "the charge's status, and not by its key, because someone may have refunded by hand. Only if none of the " +
+  "named compensations has taken effect, fix the cause and run `workflows resume --force`. Otherwise run " +
+  "`workflows give-up`, and settle by hand. The steps are in " +
+  "docs/operations/workflow-repairs.md#resume-a-compensation-after-twelve-hours."
 
 /** Each attempt of an activity has its own finalizers, so giving up those of one attempt must not affect the next. */
 export const formatAttempt = (activity: string, attempt: number): string =>

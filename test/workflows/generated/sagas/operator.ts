@@ -87,7 +87,7 @@ const handleExpired = Effect.fnUntraced(function*(desk: Desk, execution: string,
   const calls = expired.filter(isRequest).flatMap((name) => historyOf(journal, execution, name).filter(isCall))
   violations.push(...listViolated(`the refusal to resume ${execution}`, {
     "lacks a key": calls.some(({ key }) => !message.includes(key)),
-    "does not say to ask the provider": !/ask the provider.*--force/is.test(message)
+    "does not say to check the charge": !/charge's status.*--force/is.test(message)
   }))
   if (isUnderWay(desk, execution)) return
   const hasArrived = expired.some((name) => provider.countUndone(execution, name) > 0)

@@ -52,26 +52,37 @@ export interface Unsettled {
 
 // --- what is left to settle ---
 
-const UNDO_ADVICE = "Wait for the settleTime of the requests, because a request or its compensation may still be on " +
-  "its way. Then undo by hand each request that is still in effect. Judge that by the request's status at the " +
-  "provider, and not by the compensation's key."
+const PROCEDURE = "The steps are in docs/operations/workflow-repairs.md#settle-by-hand."
 
-const adviceFor = ({ isTerminated, status }: Layout.State, { requests }: Layout.Unsettled): string => {
-  const undo = requests.length === 0 ? [] : [UNDO_ADVICE]
-  if (!isTerminated) {
-    return [...undo, "Check whether any other work of what is given up is missing, and if so, do it by hand."].join(" ")
+const END_ADVICE = "Wait until the execution has ended. If it has succeeded, undo nothing, and leave its children."
+
+/** An execution can be terminated after its last step has taken effect. */
+const SHIPMENT_ADVICE = "Wait for the settleTime, which is five minutes by default. Check the steps, and also the " +
+  "work that was in progress, which leaves no step. If the order has shipped and is not recalled, undo nothing."
+
+/** Neither command interrupts a child that a compensation has started, and such a child can still refund. */
+const CHILDREN_ADVICE = "Before you undo anything, check each child that `workflows get` lists, and its children. " +
+  "Interrupt each that has not ended, with --unsafe if it hangs, or settle it if it is stopped, and wait for its end. " +
+  "If another parent needs a child, leave the child and its work."
+
+const UNDO_ADVICE = "When no request or refund is pending, undo by hand what is still in effect of each request. " +
+  "Judge that by the request's status at the provider, and not by the compensation's key."
+
+const adviceFor = (state: Layout.State, { requests }: Layout.Unsettled): string => {
+  const missingWork = state.isTerminated
+    ? "Other steps and finalizers may need work by hand too."
+    : "Check whether any other work of what is given up is missing, and if so, do it by hand."
+  if (state.status === "succeeded") {
+    return "The execution has succeeded, so undo none of its requests, and leave its children. Check whether the " +
+      `work of a finalizer is missing, and if so, do it by hand. ${PROCEDURE}`
   }
-  if (status === "succeeded") {
-    return "The execution has succeeded, so undo none of its requests. Its remaining finalizers have not run, so " +
-      "check whether their work is missing."
-  }
-  const condition =
-    "Wait until the execution has ended, and undo its work only if it ends as interrupted. A function " +
-    "that has succeeded keeps its result if the code can replay it."
   return [
-    ...status === "interrupted" ? [] : [condition],
-    ...undo,
-    "Other steps may need undoing by hand too, and `workflows get` lists the steps."
+    ...Layout.isFinished(state) ? [] : [END_ADVICE],
+    SHIPMENT_ADVICE,
+    CHILDREN_ADVICE,
+    ...requests.length === 0 ? [] : [UNDO_ADVICE],
+    missingWork,
+    PROCEDURE
   ].join(" ")
 }
 
