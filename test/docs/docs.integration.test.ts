@@ -209,15 +209,10 @@ describe("documented telemetry names", () => {
   const named = (row: RegExp) =>
     [...read(path.join("docs", "reference", "telemetry.md")).matchAll(row)].map((match) => match[1]!)
   const code = sources.map(read).join("\n")
-  const sendSpans = new Set([...code.matchAll(/inSendSpan\([^"]*"(\w+)"/g)].map((match) => `DgenServer.${match[1]}`))
 
-  for (
-    const [kind, row] of [["spans", /^\| `(DgenServer\.\w+)` /gm], ["metrics", /^\| `(effect_dgen_\w+)` /gm]] as const
-  ) {
-    it(`all ${kind} listed in the reference exist in the sources`, () => {
-      const names = named(row)
-      assert.isAbove(names.length, 0)
-      assert.deepStrictEqual(names.filter((name) => !code.includes(`"${name}"`) && !sendSpans.has(name)), [])
-    })
-  }
+  it("all metrics listed in the reference exist in the sources", () => {
+    const names = named(/^\| `(effect_dgen_\w+)` /gm)
+    assert.isAbove(names.length, 0)
+    assert.deepStrictEqual(names.filter((name) => !code.includes(`"${name}"`)), [])
+  })
 })

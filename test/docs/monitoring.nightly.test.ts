@@ -152,6 +152,10 @@ it("the page's set-up compiles", () => {
   run(process.execPath, path.join(root, "node_modules/typescript/bin/tsc"), "-p", ".")
 })
 
+/** Replaces the subject in the name of a span by the placeholders of the reference. */
+const toDocumentedName = (name: string, { kind, tag }: Record<string, unknown>) =>
+  name.replace(/ .*/, kind !== undefined ? " TYPE" : tag === undefined ? " SERVER" : " SERVER.TAG")
+
 it("the export leads from an order's request to its handler, its job and its workflow, as the reference says", async () => {
   const { logs, metrics, spans, traces } = await exportOf({ "o-7": true }, "1")
   const spanOf = ({ spanId }: any) => spans.find((span) => span.spanId === spanId)
@@ -162,11 +166,11 @@ it("the export leads from an order's request to its handler, its job and its wor
   const chain = causes(spanOf(lineOf("Packed")))
   expect(chain.map(({ name }) => name)).toEqual([
     "pack",
-    "Jobs.run",
+    "process Ship",
     "Ship.execute",
-    "Jobs.run",
-    "DgenServer.handler",
-    "DgenServer.call",
+    "process receipts",
+    "process Account.Withdraw",
+    "call Account.Withdraw",
     expect.stringContaining("POST")
   ])
   const [, workflow, , job, handler, call, request] = chain
@@ -185,11 +189,13 @@ it("the export leads from an order's request to its handler, its job and its wor
   const reference = read("docs/reference/telemetry.md")
   const rowOf = (name: string) =>
     reference.split("\n").find((line) => line.split(" | ")[0]!.includes(`\`${name}\``)) ?? ""
-  for (const { attributes, name } of spans.filter((span) => /^(DgenServer|Jobs|Tenant)\b/.test(span.name))) {
+  const librarySpans = spans.filter(({ attributes }) => ["server", "kind", "keys"].some((key) => key in attributes))
+  expect(librarySpans).toEqual(expect.arrayContaining([call, handler, job, workflow]))
+  for (const { attributes, name } of librarySpans) {
     const [own, conventional] = [false, true].map((is) =>
       Object.keys(attributes).filter((key) => key.startsWith("messaging.") === is)
     )
-    const documented = rowOf(name).split(" | ")[1]!
+    const documented = rowOf(toDocumentedName(name, attributes)).split(" | ")[1]!
     for (const key of own!) expect(documented, name).toContain(`\`${key}\``)
     expect(own, name).toEqual(expect.arrayContaining(documented.split(". ")[0]!.match(/(?<=`)\w+(?=`)/g)!))
     for (const key of conventional!) expect(reference).toContain(`\`${key}\``)
@@ -203,9 +209,7 @@ it("the export leads from an order's request to its handler, its job and its wor
 it("the sampler keeps a job and a workflow if and only if their request was sampled", async () => {
   const orders = Object.fromEntries(Array.from({ length: 16 }, (_, index) => [`o-${index}`, index % 2 === 0]))
   const sampled = Object.keys(orders).filter((order) => orders[order])
-  const runs = (await exportOf(orders, "0.5")).spans.filter(({ name }) => name === "Jobs.run").map(({ attributes }) =>
-    attributes
-  )
+  const runs = (await exportOf(orders, "0.5")).spans.map(({ attributes }) => attributes)
   assert.sameMembers(runs.filter(({ kind }) => kind === "job").map(({ id }) => /o-\d+/.exec(id)![0]), sampled)
   assert.sameMembers(runs.filter(({ kind }) => kind === "workflow").map(({ key }) => key), sampled)
 })

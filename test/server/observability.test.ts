@@ -89,7 +89,7 @@ describe("spans", () => {
           yield* Layer.build(Work.layerWorker(() => Effect.withSpan(Effect.void, "inside")))
           yield* Tenant.transact(Work.add("one", 1))
           yield* Jobs.wait(yield* Work.subscribe("one"), { state: "finished" })
-          const run = spans.find((span) => span.name === "Jobs.run")
+          const run = spans.find((span) => span.name === "process work")
           assert.deepStrictEqual(
             [...run!.attributes].filter(([key]) => !key.startsWith("messaging.")),
             [["kind", "job"], ["type", "work"], ["id", "one"], ["attempt", 1]]
@@ -114,7 +114,7 @@ describe("spans", () => {
           yield* Effect.withSpan(Layer.build(Layer.provide(worker, Layer.fresh(Tenant.layer(path)))), "building")
           for (const id of ["one", "alone"]) yield* Jobs.wait(yield* Work.subscribe(id), { state: "finished" })
           const runs = (id: string) =>
-            spans.filter(({ attributes, name }) => name === "Jobs.run" && attributes.get("id") === id)
+            spans.filter(({ attributes, name }) => name === "process linked" && attributes.get("id") === id)
           const adding = spans.find(({ name }) => name === "adding")!
           assert.deepStrictEqual(runs("one").map(({ attributes }) => attributes.get("attempt")), [1, 2, 3])
           for (const run of runs("one")) {
@@ -140,17 +140,16 @@ describe("spans", () => {
             yield* Effect.withSpan(server.call("Add", 2), "program")
             yield* acted
             const named = (name: string) => spans.find((span) => span.name === name)
-            const call = named("DgenServer.call")
+            const call = named("call Watched.Add")
             assert.strictEqual(parentSpanId(call), named("program")?.spanId)
             assert.strictEqual(call?.attributes.get("tag"), "Add")
-            const callback = spans.find((span) =>
-              span.name === "DgenServer.handler" && span.attributes.get("tag") === "Add"
-            )
+            const callback = named("process Watched.Add")
+            assert.strictEqual(callback?.attributes.get("tag"), "Add")
             assert.strictEqual(parentSpanId(callback), call?.spanId)
             assert.strictEqual(callback!.traceId, call!.traceId)
             assert.strictEqual(parentSpanId(named("inside")), callback?.spanId)
-            assert.isDefined(named("DgenServer.actions"))
-            if (consumeK > 1) assert.isDefined(named("DgenServer.consume"))
+            assert.isDefined(named("actions Watched.Add"))
+            if (consumeK > 1) assert.isDefined(named("consume Watched"))
           }).pipe(Effect.scoped, inMemory)
         )
     )
@@ -163,7 +162,7 @@ describe("spans", () => {
         Effect.gen(function*() {
           const { server } = yield* setup({})
           yield* server.call("Slow")
-          const locked = spans.find((span) => span.name === "DgenServer.locked")
+          const locked = spans.find((span) => span.name === "locked Watched.Slow")
           assert.deepInclude(Object.fromEntries(locked!.attributes), { server: "Watched", tag: "Slow" })
         }).pipe(Effect.scoped, inMemory)
       )
@@ -219,22 +218,23 @@ describe("spans of actions, locked handlers and dead-letter handlers", () => {
               ) names.push(span.name)
               return names
             }
-            const above = ["DgenServer.handler", "DgenServer.call"]
             assert.deepStrictEqual(ancestry("inside action"), [
               "inside action",
-              "DgenServer.actions",
-              ...above,
+              "actions Watched.Add",
+              "process Watched.Add",
+              "call Watched.Add",
               "adding"
             ])
             assert.deepStrictEqual(ancestry("inside locked"), [
               "inside locked",
-              "DgenServer.locked",
-              ...above,
+              "locked Watched.Slow",
+              "process Watched.Slow",
+              "call Watched.Slow",
               "locking"
             ])
             assert.deepStrictEqual(ancestry("inside dead letter").at(-1), "poisoning")
             for (const { attributes, name } of spans) {
-              if (name.startsWith("DgenServer.")) assert.strictEqual(attributes.get("tuid"), "[\"Watched\",7]", name)
+              if (name.includes(" Watched")) assert.strictEqual(attributes.get("tuid"), "[\"Watched\",7]", name)
             }
           }).pipe(Effect.scoped, inMemory, Effect.provideService(Metric.MetricRegistry, new Map()))
         )

@@ -57,20 +57,28 @@ const withoutHost = Effect.provide(Layer.fresh(tenant()))
 const remote = DgenClient.make("Meter", { hosted: true, state: Schema.Int, messages }).client(address)
 
 const ROUTES = [
-  ["an inline call", "call", Effect.flatMap(hosted, (client) => client.call("Ask"))],
-  ["a client's call beside a host", "call", Effect.flatMap(Meter.client(address), (client) => client.call("Ask"))],
-  ["a call without a host", "call", withoutHost(Effect.flatMap(Meter.client(address), (client) => client.call("Ask")))],
-  ["a call of a DgenClient", "call", withoutHost(Effect.flatMap(remote, (client) => client.call("Ask")))],
-  ["a priority call", "call", Effect.flatMap(hosted, (client) => client.priorityCall("Ask"))],
-  ["a cast", "cast", withoutHost(Effect.flatMap(remote, (client) => client.cast("Tell")))],
-  ["castAll", "castAll", Effect.flatMap(hosted, (client) => client.castAll([["Tell"]]))],
-  ["castLater", "castLater", Effect.flatMap(hosted, (client) => client.castLater("Tell", { delay: 0 }))],
-  ["a priority cast", "priorityCast", Effect.flatMap(hosted, (client) => client.priorityCast("Tell"))],
-  ["an info message", "info", Effect.flatMap(hosted, (client) => client.info("Tick"))]
+  ["an inline call", "call Meter.Ask", Effect.flatMap(hosted, (client) => client.call("Ask"))],
+  [
+    "a client's call beside a host",
+    "call Meter.Ask",
+    Effect.flatMap(Meter.client(address), (client) => client.call("Ask"))
+  ],
+  [
+    "a call without a host",
+    "call Meter.Ask",
+    withoutHost(Effect.flatMap(Meter.client(address), (client) => client.call("Ask")))
+  ],
+  ["a call of a DgenClient", "call Meter.Ask", withoutHost(Effect.flatMap(remote, (client) => client.call("Ask")))],
+  ["a priority call", "call Meter.Ask", Effect.flatMap(hosted, (client) => client.priorityCall("Ask"))],
+  ["a cast", "cast Meter.Tell", withoutHost(Effect.flatMap(remote, (client) => client.cast("Tell")))],
+  ["castAll", "castAll Meter", Effect.flatMap(hosted, (client) => client.castAll([["Tell"]]))],
+  ["castLater", "castLater Meter.Tell", Effect.flatMap(hosted, (client) => client.castLater("Tell", { delay: 0 }))],
+  ["a priority cast", "priorityCast Meter.Tell", Effect.flatMap(hosted, (client) => client.priorityCast("Tell"))],
+  ["an info message", "info Meter.Tick", Effect.flatMap(hosted, (client) => client.info("Tick"))]
 ] as const
 
 describe("provided telemetry", () => {
-  for (const [route, operation, send] of ROUTES) {
+  for (const [route, spanName, send] of ROUTES) {
     const handle = Effect.gen(function*() {
       yield* send
       yield* Tenant.runUntilIdle()
@@ -80,10 +88,10 @@ describe("provided telemetry", () => {
       Effect.gen(function*() {
         const { assertOneRun, context, named } = makeTelemetry()
         yield* handle.pipe(Effect.provide(Meter.layerHost(meter)), inMemory, Effect.provide(context))
-        const spans = named(`DgenServer.${operation}`)
+        const spans = named(spanName)
         assert.deepStrictEqual(spans.map((span) => span.attributes.get("server")), ["Meter"])
-        const { links, parent } = named("DgenServer.handler")[0]!
-        const sender = operation === "castLater" ? links[0]!.span : Option.getOrThrow(parent)
+        const { links, parent } = ["Ask", "Tell", "Tick"].flatMap((tag) => named(`process Meter.${tag}`))[0]!
+        const sender = route === "castLater" ? links[0]!.span : Option.getOrThrow(parent)
         assert.strictEqual(sender.spanId, spans[0]!.spanId)
         assertOneRun()
       }))
@@ -109,8 +117,8 @@ describe("provided telemetry", () => {
       )
     )
     await dgen.client(Meter, address).call("Ask").finally(() => dgen.dispose())
-    const parent = Option.getOrThrow(named("DgenServer.handler")[0]!.parent)
-    assert.deepStrictEqual(named("DgenServer.call").map((span) => span.spanId), [parent.spanId])
+    const parent = Option.getOrThrow(named("process Meter.Ask")[0]!.parent)
+    assert.deepStrictEqual(named("call Meter.Ask").map((span) => span.spanId), [parent.spanId])
     assertOneRun()
   })
 
@@ -129,7 +137,7 @@ describe("provided telemetry", () => {
           yield* Effect.provide(tell, unsampled(Meter.layerHost(meter)))
           yield* Effect.provide(Effect.sleep("1 minute"), unsampled(Indexed.layerHost(indexed)))
         }).pipe(inMemory, Effect.provide(context))
-        const names = ["DgenServer.consume", "DgenServer.handler", "DgenServer.backfill"]
+        const names = ["consume Meter", "process Meter.Tell", "backfill Meter.byValue"]
         assert.deepStrictEqual(names.map((name) => named(name)[0]?.sampled), [true, true, true])
       })
   )

@@ -161,7 +161,7 @@ workflowSuite("observability", (test) => {
         "request"
       )
       yield* Effect.all([untilResult(Flow, 1, "Suspended"), openGate(Flow, 1), Flow.execute({ n: 1 })])
-      const runs = spans.filter(({ name }) => name === "Jobs.run")
+      const runs = spans.filter(({ name }) => name === `process ${Flow._tag}`)
       assert.deepStrictEqual(runs.map(({ links }) => links[0]?.span.traceId), [request.traceId, request.traceId])
       const parentOf = (activity: string) =>
         Option.getOrThrow(spans.find(({ name }) => name === activity)!.parent).spanId

@@ -279,7 +279,7 @@ storeSuite((name, backend) => {
         const annotated = spans.filter(({ attributes }) => attributes.has("found"))
         assert.deepStrictEqual(
           annotated.map(({ attributes, name }) => [name, attributes.get("found")]),
-          numbers.map(() => ["DgenServer.handler", true])
+          numbers.map(() => ["process Reader.Read", true])
         )
       })
     )
@@ -303,7 +303,7 @@ storeSuite((name, backend) => {
               Effect.provideService(Metric.MetricRegistry, new Map())
             )
             assert.deepStrictEqual(logs.lines.map((line) => line.trim()), Array(10).fill("Info reading"))
-            for (const span of ["read", "DgenServer.handler"]) {
+            for (const span of ["read", "process Reader.Read"]) {
               assert.lengthOf(spans.filter((name) => name === span), 10)
             }
             const countOf = (name: string) =>

@@ -106,9 +106,10 @@ describe("log lines", () => {
         priority: bell.priorityCall("Ask", "priority"),
         held: bell.call("Hold")
       }
+      const tags: Record<string, string> = { queued: "Ring", inline: "Ask", priority: "Ask", held: "Hold" }
       for (const [text, send] of Object.entries(routes)) {
         const { traceId } = yield* request(send)
-        assert.include(spanOf(yield* line(text)), { name: "DgenServer.handler", traceId }, text)
+        assert.include(spanOf(yield* line(text)), { name: `process Bell.${tags[text]}`, traceId }, text)
       }
     }))
 
@@ -135,7 +136,7 @@ describe("log lines", () => {
         for (const text of ["before", "after", "packing", "has failed"]) {
           assert.include((yield* line(text)).annotations, { ...ids, jobType: "Ship" }, text)
         }
-        const runs = named("Jobs.run")
+        const runs = named("process Ship")
         assert.include(Object.fromEntries(runs[1]!.attributes), { ...ids, kind: "workflow", type: "Ship" })
         assert.deepStrictEqual(
           [(yield* line("before")).span?.traceId, (yield* line("after")).span?.traceId],
@@ -228,7 +229,7 @@ describe("traces", () => {
       const [mail, charge] = (yield* Effect.all([line("mail o-7"), line("charge o-7"), line("pack o-7")])).map(spanOf)
       assert.deepStrictEqual(messaging(mail!), conventional("process", "mails", "o-7"))
       assert.deepStrictEqual(messaging(charge!), conventional("process", "Cart.Charge", charge!.attributes.get("id")))
-      const run = named("Jobs.run").find(({ attributes }) => attributes.get("kind") === "workflow")!
+      const run = named("process Ship")[0]!
       assert.deepStrictEqual(messaging(run), conventional("process", "Ship", yield* Ship.executionId({ order: "o-7" })))
     }))
 
@@ -236,13 +237,13 @@ describe("traces", () => {
     Effect.gen(function*() {
       const bell = yield* startBell
       yield* Effect.all([bell.call("Ask", "call"), bell.cast("Ring", "cast"), bell.priorityCall("Ask", "priority")])
-      for (const operation of ["call", "cast"]) {
+      for (const [operation, tag] of [["call", "Ask"], ["cast", "Ring"]] as const) {
         const handler = spanOf(yield* line(operation))
         const id = handler.attributes.get("messageId")
-        assert.deepStrictEqual(messaging(named(`DgenServer.${operation}`)[0]!), conventional("send", "Bell", id))
+        assert.deepStrictEqual(messaging(named(`${operation} Bell.${tag}`)[0]!), conventional("send", "Bell", id))
         assert.deepStrictEqual(messaging(handler), conventional("process", "Bell", id))
       }
-      const priority = [named("DgenServer.call")[1]!, spanOf(yield* line("priority"))]
+      const priority = [named("call Bell.Ask")[1]!, spanOf(yield* line("priority"))]
       assert.deepStrictEqual(priority.map(messaging), [{ kind: "internal" }, { kind: "internal" }])
     }))
 })

@@ -221,7 +221,10 @@ const makeResources = (
 }
 
 const onNewIncarnation = ({ context, listener }: Resources): void => {
-  context.log.warn("the server was restarted or replaced, or the store was restored. Cached data was discarded")
+  context.log.warn(
+    "the server was restarted or replaced, or the store was restored. Cached data was discarded, and each activity " +
+      "of a workflow that was in progress runs again"
+  )
   listener.reconnect()
   context.watches.rewind()
 }

@@ -4,11 +4,15 @@
  *
  * Tracers are application code. If a tracer throws, only that span is lost.
  */
+import type * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
 import { memoizeIdempotent } from "effect/Function"
+import * as References from "effect/References"
 import * as Tracer from "effect/Tracer"
-import { withMessages } from "../diagnostics/formatError.ts"
+import { sanitizeCause, withMessages } from "../diagnostics/formatError.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { defaultTracer } from "../platform/effectInternals.ts"
 import { withoutAsyncGuard } from "../runtime/asyncGuard.ts"
@@ -18,26 +22,48 @@ import type { TraceContext } from "./traceContext.ts"
 export const isTraced = (context: Context.Context<never>): boolean =>
   withoutAsyncGuard(Context.get(context, Tracer.Tracer)) !== defaultTracer
 
+export interface SpanDescription extends Omit<Tracer.SpanOptions, "captureStackTrace"> {
+  /**
+   * An operation and its subject, such as `call Cart.Add`, as in OpenTelemetry's conventions for messaging. Tools group
+   * spans by name, so it must contain no tuid, id or key.
+   */
+  readonly name: string
+}
+
 /**
- * Runs `effect` in a span if a tracer is installed, and passes the span to `onStart`. Exceptions from the tracer cannot
- * fail the effect (see `guardedTracer`).
+ * Runs `effect` in a span if a tracer is installed, and passes the span to `onStart`. Without a tracer, `describe` is not
+ * called. Exceptions from the tracer cannot fail the effect (see `guardedTracer`).
  */
 export const traced = <A, E>(
   effect: Effect.Effect<A, E>,
-  name: string,
-  options: () => Omit<Tracer.SpanOptions, "captureStackTrace">,
+  describe: () => SpanDescription,
   onStart?: (span: Tracer.Span) => void
 ): Effect.Effect<A, E> =>
   Effect.withFiber((fiber) => {
     const tracer = withoutAsyncGuard(fiber.getRef(Tracer.Tracer))
-    return tracer === defaultTracer ? effect : Effect.provideService(
-      Effect.useSpan(name, options(), (span) => {
+    if (tracer === defaultTracer) return effect
+    const { name, ...options } = describe()
+    return Effect.provideService(
+      Effect.useSpan(name, options, (span) => {
         onStart?.(span)
         return Effect.withParentSpan(effect, span, { captureStackTrace: false })
       }),
       Tracer.Tracer,
       guardedTracer(tracer)
     )
+  })
+
+/**
+ * Ends the current span with `cause`, whatever the result of its effect will be. Effect does not end a span a second time.
+ * The span gets the same sanitized copy of `cause` as a logger would.
+ */
+export const endCurrentSpan = (cause: Cause.Cause<unknown>): Effect.Effect<void> =>
+  Effect.map(Effect.context<never>(), (context) => {
+    const span = Context.getOrUndefined(context, Tracer.ParentSpan)
+    if (span?._tag !== "Span" || !isTraced(context)) return
+    const isTimed = Context.get(context, References.TracerTimingEnabled)
+    const nanos = isTimed ? Context.get(context, Clock.Clock).currentTimeNanosUnsafe() : 0n
+    span.end(nanos, Exit.failCause(sanitizeCause(cause)))
   })
 
 /**

@@ -151,7 +151,8 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
       jobType: labels.type,
       ...origin
     })
-    return traced(logged, "Jobs.run", () => ({
+    return traced(logged, () => ({
+      name: `process ${destination}`,
       ...linkedRoot(trace),
       ...messagingOptions("process", destination, id, { ...labels, id, attempt: job.attempt, ...origin })
     }))

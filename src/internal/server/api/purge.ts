@@ -253,9 +253,9 @@ export const purge = (
     return count
   })
   // The span omits the prefix, because it identifies the data that is being erased.
-  const span = () => ({ attributes: { server: name } })
+  const span = () => ({ name: `purge ${name}`, attributes: { server: name } })
   return guardOperation(
     "purge",
-    Effect.flatMap(CurrentTenant, (tenant) => traced(run(tenant), "DgenServer.purge", span))
+    Effect.flatMap(CurrentTenant, (tenant) => traced(run(tenant), span))
   )
 }

@@ -74,6 +74,15 @@ export const serverIdentity = ({ definition, keys }: AddressedServer) => ({
   tuid: keys.tuidText ?? formatTuid(keys.tuid)
 })
 
+/**
+ * Returns the subject in the name of a message's span, such as `Cart.Add`. A tag that the definition lacks is left out,
+ * because it comes from a sender, who could otherwise create any number of names.
+ */
+export const formatSpanSubject = (
+  { definition }: { readonly definition: PayloadSchemas & { readonly name: string } },
+  tag: string | undefined
+): string => tag !== undefined && definition.messages.has(tag) ? `${definition.name}.${tag}` : definition.name
+
 export const Headers = Table.make(ServerSpace, "header", {
   key: [],
   value: Value.explained(Header.encode, Header.decode),
@@ -248,7 +257,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 }
 
-interface PayloadSchemas {
+export interface PayloadSchemas {
   readonly messages: ReadonlyMap<string, { readonly payload: Schema.Codec<any, any, never, never> | undefined }>
 }
 

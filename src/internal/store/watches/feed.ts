@@ -183,7 +183,7 @@ class FeedLoader {
 
   #loadBatch(batch: ReadonlyArray<Feed>): Effect.Effect<void, BackendError> {
     for (const feed of batch) feed.startedLoads++
-    const load = traced(this.#load(batch), "Tenant.subscriptions", () => ({ attributes: { keys: batch.length } }))
+    const load = traced(this.#load(batch), () => ({ name: "Tenant.subscriptions", attributes: { keys: batch.length } }))
     return Effect.onError(load, () => Effect.sync(() => batch.forEach((feed) => this.#request(feed))))
   }
 

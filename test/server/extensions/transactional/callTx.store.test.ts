@@ -301,8 +301,8 @@ storeSuite((name, backend) => {
       const spans: Array<Tracer.Span> = []
       const tracer = Tracer.make({ span: (options) => spans[spans.push(new Tracer.NativeSpan(options)) - 1]! })
       yield* Effect.withTracer(Effect.withSpan(transact(account.callTx("Run", "pay", at("a"))), "root"), tracer)
-      const names = ["DgenServer.callTx", "DgenServer.handler"]
-      assert.deepStrictEqual(spans.map((span) => span.name), ["root", ...names, ...names])
+      const names = ["Run", "Add"].flatMap((tag) => [`callTx Account.${tag}`, `process Account.${tag}`])
+      assert.deepStrictEqual(spans.map((span) => span.name), ["root", ...names])
       spans.slice(1).forEach((span, index) =>
         assert.strictEqual(Option.getOrThrow(span.parent).spanId, spans[index]!.spanId)
       )

@@ -15,7 +15,7 @@ import { SideEffectIdentities } from "../../../store/transaction/identities.ts"
 import { ActionTimeout } from "../../definition/errors/errors.ts"
 import type { ActionRequest } from "../../definition/model.ts"
 import { isHalt } from "../../definition/outcome.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
 import { detectStateMutation } from "../handlers/freezeState.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { runSideEffect, type SideEffectResult } from "./runSideEffect.ts"
@@ -52,9 +52,10 @@ const toExit = <A>(
   )
 }
 
-/** The actions that one message requested, with the message's id and the span of its handler. */
+/** The actions that one message requested, with the message's id and tag, and the span of its handler. */
 export interface MessageActions {
   readonly id: string
+  readonly tag: string
   readonly span: Tracer.AnySpan | undefined
   readonly requests: ReadonlyArray<ActionRequest>
 }
@@ -63,7 +64,8 @@ export interface MessageActions {
 export const runActions = (server: ServerInstance, message: MessageActions, state: unknown): Effect.Effect<void> =>
   message.requests.length === 0
     ? Effect.void
-    : traced(runMessageActions(server, message, state), "DgenServer.actions", () => ({
+    : traced(runMessageActions(server, message, state), () => ({
+      name: `actions ${formatSpanSubject(server, message.tag)}`,
       ...parentOption(message.span),
       attributes: { ...serverIdentity(server), messageId: message.id }
     }))

@@ -3,21 +3,23 @@ import type * as Effect from "effect/Effect"
 import * as Tracer from "effect/Tracer"
 import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
 import { linkedRoot, messagingOptions, parentOption, traced } from "../../../base/telemetry/tracing.ts"
-import { type AddressedServer, serverIdentity } from "../../storage/layout.ts"
+import { type AddressedServer, formatSpanSubject, type PayloadSchemas, serverIdentity } from "../../storage/layout.ts"
 
 /** The operations whose messages never pass through the server's queue. */
 const UNQUEUED = new Set(["priorityCall", "priorityCast", "info", "callTx"])
 
-/** Runs `send` in a span that is named after the operation. `tag` is absent if the operation sends several messages. */
+/** Runs `send` in the span of an operation. `tag` is absent if the operation sends several messages. */
 export const inSendSpan = <A, E>(
   send: Effect.Effect<A, E>,
-  recipient: AddressedServer,
+  recipient: AddressedServer & { readonly definition: PayloadSchemas },
   operation: string,
   tag?: string
 ): Effect.Effect<A, E> =>
-  traced(send, operation === "priorityCall" ? "DgenServer.call" : `DgenServer.${operation}`, () => {
+  traced(send, () => {
+    const name = `${operation === "priorityCall" ? "call" : operation} ${formatSpanSubject(recipient, tag)}`
     const attributes = tag === undefined ? serverIdentity(recipient) : { ...serverIdentity(recipient), tag }
-    return UNQUEUED.has(operation) ? { attributes } : messagingOptions("send", attributes.server, undefined, attributes)
+    if (UNQUEUED.has(operation)) return { name, attributes }
+    return { name, ...messagingOptions("send", attributes.server, undefined, attributes) }
   })
 
 /**

@@ -70,7 +70,10 @@ export const runTurn = <E = never>(
   const batch = Effect.catch(server.mutex.run(checked), (error) => shortenBatchOrFail(server, consumer, error))
   return Effect.flatMap(
     // A consumer outlives the span in which it started, so it must inherit neither its trace nor its sampling.
-    traced(batch, "DgenServer.consume", () => ({ root: true, attributes: serverIdentity(server) })),
+    traced(
+      batch,
+      () => ({ name: `consume ${server.definition.name}`, root: true, attributes: serverIdentity(server) })
+    ),
     (result) => Effect.as(afterCommit(server, consumer, result, runLockedHandler), result)
   )
 }
@@ -198,7 +201,8 @@ const runSideEffects = <E>(
   const steps: Array<Effect.Effect<void>> = []
   for (const { actions, delivery, handled } of applied) {
     if (actions.ordinary.length === 0) continue
-    const message = { id: delivery.input.id, span: handled!.span, requests: actions.ordinary }
+    const { input } = delivery
+    const message = { id: input.id, tag: input.message.tag, span: handled!.span, requests: actions.ordinary }
     steps.push(runActions(server, message, applied.at(-1)!.state))
   }
   if (steps.length === 0) return acquired === undefined ? Effect.void : runLockedHandler(acquired)

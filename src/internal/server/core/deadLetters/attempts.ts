@@ -25,7 +25,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction, transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { record } from "../../definition/metrics.ts"
-import { redactPayload } from "../../storage/layout.ts"
+import { formatSpanSubject, redactPayload } from "../../storage/layout.ts"
 import { runAfterCommit } from "../actions/actions.ts"
 import { senderOptions } from "../client/sendSpan.ts"
 import { decodeIncoming, makeHandlerContext } from "../handlers/invoke.ts"
@@ -98,7 +98,8 @@ export const reportDeadLetter = (
   if (handler === undefined) return logged
   const payload = redactPayload(server.definition, envelope?.tag, envelope?.payload)
   const letter = { tag, payload, attempts, cause, ...makeDeadLetterContext(server, deadLetter, envelope) }
-  const run = traced(Effect.suspend(() => handler(letter)), "DgenServer.deadLetter", () => ({
+  const run = traced(Effect.suspend(() => handler(letter)), () => ({
+    name: `deadLetter ${formatSpanSubject(server, envelope?.tag)}`,
     ...senderOptions(envelope ?? {}),
     attributes: ids
   }))

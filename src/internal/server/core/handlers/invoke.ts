@@ -42,7 +42,7 @@ import type {
   ReplyExit
 } from "../../definition/model.ts"
 import { isTerminate } from "../../definition/outcome.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
 import { describeMismatch } from "../../storage/payloadErrors.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { senderOptions } from "../client/sendSpan.ts"
@@ -260,7 +260,7 @@ const runInstrumented = <A, E>(
   onSpan: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
   if (!invoker.isTraced) return runTimed(server, invoker, input, handlerEffect)
-  return traced(Effect.suspend(() => runTimed(server, invoker, input, handlerEffect)), "DgenServer.handler", () => {
+  return traced(Effect.suspend(() => runTimed(server, invoker, input, handlerEffect)), () => {
     const attributes = {
       ...serverIdentity(server),
       tag: input.message.tag,
@@ -268,7 +268,7 @@ const runInstrumented = <A, E>(
       attempt: input.attempt
     }
     const options = isOfQueue ? messagingOptions("process", attributes.server, input.id, attributes) : { attributes }
-    return { ...senderOptions(input), ...options }
+    return { name: `process ${formatSpanSubject(server, input.message.tag)}`, ...senderOptions(input), ...options }
   }, onSpan)
 }
 

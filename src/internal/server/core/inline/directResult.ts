@@ -148,7 +148,7 @@ export const reportApplied = (
   { actions, handled, reply, state }: AppliedMessage,
   acquired: AcquiredLock | undefined
 ): void => {
-  const { caller, id } = sender.input
+  const { caller, id, message: { tag } } = sender.input
   const isPending = caller !== undefined && reply === undefined
   // The commit has stored a waiting marker, the key that says that the caller wants a reply. A sender that gave up
   // before that commit could not clear it.
@@ -167,7 +167,8 @@ export const reportApplied = (
   // The sender resumes synchronously and may send again at once. The actions start first, so that the next message's
   // actions cannot overtake them.
   if (actions.ordinary.length > 0) {
-    forkInServer(server, sender, runActions(server, { id, span: handled!.span, requests: actions.ordinary }, state))
+    const message = { id, tag, span: handled!.span, requests: actions.ordinary }
+    forkInServer(server, sender, runActions(server, message, state))
   }
   report(sender, isPending ? REPLY_PENDING : { _tag: "Handled", reply })
 }

@@ -40,7 +40,7 @@ import { record } from "../../definition/metrics.ts"
 import type { LockedOutcome } from "../../definition/model.ts"
 import type { ServerLock } from "../../storage/header.ts"
 import * as Header from "../../storage/header.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
 import { runActions } from "../actions/actions.ts"
 import type { LimitPermit } from "../actions/limit.ts"
 import { runSideEffect } from "../actions/runSideEffect.ts"
@@ -62,7 +62,8 @@ export const runLocked = (
   acquired: AcquiredLock,
   lockPermit: LimitPermit | undefined
 ): Effect.Effect<LockedSectionResult & { readonly isDeadLettered: boolean }, BackendError | UnreadableState> =>
-  traced(inSection(acquired, runSection(server, acquired, lockPermit)), "DgenServer.locked", () => ({
+  traced(inSection(acquired, runSection(server, acquired, lockPermit)), () => ({
+    name: `locked ${formatSpanSubject(server, acquired.input.message.tag)}`,
     ...parentOption(acquired.span),
     attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, messageId: acquired.input.id }
   }))
@@ -97,7 +98,8 @@ const runSection = Effect.fnUntraced(function*(
     }
     yield* reportDeadLetter(server, deadLetter)
     if (applied !== undefined) {
-      const actions = { id: acquired.input.id, span: undefined, requests: applied.actions.ordinary }
+      const { id, message } = acquired.input
+      const actions = { id, tag: message.tag, span: undefined, requests: applied.actions.ordinary }
       yield* runActions(server, actions, applied.state)
     }
     return { ...result, isDeadLettered: deadLetter !== undefined }

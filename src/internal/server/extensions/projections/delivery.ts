@@ -49,7 +49,8 @@ export type Delivery = (
 const MAX_UNSPLIT_ATTEMPTS = 3
 
 const inSpan = <A, E>({ keys }: ProjectionCursor, { items }: Batch, effect: Effect.Effect<A, E>) =>
-  traced(effect, "DgenServer.projection", () => ({
+  traced(effect, () => ({
+    name: `projection ${keys.events.name}.${keys.name}`,
     attributes: { server: keys.events.name, projection: keys.name, events: items.length }
   }))
 

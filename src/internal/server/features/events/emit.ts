@@ -83,5 +83,6 @@ export const emit = (target: ClientTarget, event: unknown) => {
   const run = Effect.contextWith((context: Context.Context<never>) =>
     Effect.flatMap(encode(target, event), (encoded) => commit(encoded, context))
   )
-  return guardOperation("emit", traced(run, "DgenServer.emit", () => ({ attributes: serverIdentity(target) })))
+  const span = () => ({ name: `emit ${target.definition.name}`, attributes: serverIdentity(target) })
+  return guardOperation("emit", traced(run, span))
 }

@@ -296,7 +296,8 @@ class Backfill {
       }
       return servers.filter((_, i) => visits[i] === "failed")
     })
-    return traced(run, "DgenServer.backfill", () => ({
+    return traced(run, () => ({
+      name: `backfill ${attributes.server}.${attributes.index}`,
       root: true,
       attributes: { ...attributes, servers: tuids.length }
     }))

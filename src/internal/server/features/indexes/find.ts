@@ -160,5 +160,5 @@ const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
 export const readIndexPage = Effect.fnUntraced(function*(query: Query, cursor: unknown) {
   const read = readEntries(yield* CurrentAttempt, yield* afterCursor(query, cursor))
   const attributes = { server: query.definition.name, index: query.index.name }
-  return yield* traced(read, "DgenServer.find", () => ({ attributes }))
+  return yield* traced(read, () => ({ name: `find ${attributes.server}.${attributes.index}`, attributes }))
 })
