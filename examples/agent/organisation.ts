@@ -1,4 +1,4 @@
-/** One server per organisation, with its budget and its recent conversations. Only `callTx` changes it, so it needs no host. */
+/** One server per organisation, with its budget and its recent conversations. Only `callTx` changes it. */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { OrganisationState, TOKEN_BUDGET } from "./protocol.ts"
@@ -22,3 +22,6 @@ export const organisation = Organisation.behaviour({
       DgenServer.reply(state.tokensLeft - tokens, { ...state, tokensLeft: state.tokensLeft - tokens })
   }
 })
+
+/** No message waits for this host. But without it, `deploy check` finds no code for the stored organisations. */
+export const OrganisationHost = Organisation.layerHost(organisation)

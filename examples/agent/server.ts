@@ -11,7 +11,7 @@ import { AnswerWorker } from "./answer.ts"
 import { Conversation, conversation } from "./conversation.ts"
 import { OpenAiModel } from "./models/openAi.ts"
 import { ScriptedModel } from "./models/scripted.ts"
-import { Organisation } from "./organisation.ts"
+import { Organisation, OrganisationHost } from "./organisation.ts"
 import { Rpcs } from "./protocol.ts"
 
 const { AGENT_STORE: store = ".data/agent.db", OPENAI_API_KEY, PORT } = process.env
@@ -39,7 +39,7 @@ const Http = HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: t
 
 // The HTTP server and the worker stop together, and before the host and the engine that they use.
 Layer.merge(Http, AnswerWorker).pipe(
-  Layer.provide(Conversation.layerHost(conversation)),
+  Layer.provide([Conversation.layerHost(conversation), OrganisationHost]),
   Layer.provide([DgenWorkflow.layer(), OPENAI_API_KEY ? OpenAiModel : ScriptedModel]),
   Layer.provide(Tenant.layer(["demo", "agent"])),
   Layer.provide(backendAt(store)),

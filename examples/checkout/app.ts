@@ -4,13 +4,14 @@ import { Tenant } from "effect-dgen"
 import { backendAt } from "../support/backend.ts"
 import { Alerts } from "./payment/alerts.ts"
 import { SettlementWorker } from "./payment/settle.ts"
+import { PaymentHost } from "./payment/state.ts"
 import { CheckoutWorker, ShipmentWorker, Warehouse } from "./shop.ts"
 
 // Stand-ins for the warehouse, and for the mail or the pager that tells a person.
 const PrintingWarehouse = Layer.succeed(Warehouse, { ship: (orderId) => Console.log(`  order ${orderId} is shipped`) })
 const AlertWorker = Alerts.layerWorker(({ data }) => Console.log(data.replace(/^/gm, "  ALERT: ")))
 
-export const Workers = Layer.mergeAll(CheckoutWorker, SettlementWorker, ShipmentWorker, AlertWorker).pipe(
+export const Workers = Layer.mergeAll(CheckoutWorker, PaymentHost, SettlementWorker, ShipmentWorker, AlertWorker).pipe(
   Layer.provide(PrintingWarehouse)
 )
 

@@ -3,20 +3,24 @@ import { Cause, Context, Effect, Schema } from "effect"
 import { DgenServer, DgenWorkflow, Jobs } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { alert, ALERT_FROM_ATTEMPT } from "./payment/alerts.ts"
+import { closeAtEndTx } from "./payment/close.ts"
 import { pay } from "./payment/pay.ts"
 import { NotPaid } from "./payment/stripe.ts"
 
 /** One attempt to pay for an order. A customer who has missed the deadline can make another attempt. */
 export const Checkout = Workflow.make("Checkout", {
   payload: { orderId: Schema.String, attempt: Schema.Int },
+  // The id of the PaymentIntent.
+  success: Schema.String,
   error: NotPaid,
   idempotencyKey: ({ attempt, orderId }) => `${orderId}/${attempt}`
 })
 
 export const CheckoutWorker = Checkout.toLayer(Effect.fnUntraced(function*({ orderId }) {
-  yield* pay(orderId, { amount: 1900, currency: "eur" })
+  const paymentId = yield* pay(orderId, { amount: 1900, currency: "eur" })
   // Add steps here that can be undone, such as a reservation. If one of them fails, the payment is refunded.
   // Do not ship here. A cancellation during that activity would refund a parcel that has already left.
+  return paymentId
 }))
 
 export class Warehouse extends Context.Service<Warehouse, {
@@ -45,7 +49,9 @@ export class Order extends DgenServer.Service<Order>()("Order", {
     user: Schema.String,
     status: Schema.Literals(["paying", "paid", "unpaid"]),
     attempt: Schema.Int,
-    executionId: Schema.String
+    executionId: Schema.String,
+    // Support finds a paid order's payment by this id in Stripe's dashboard, to refund it after the shipment.
+    paymentId: Schema.optionalKey(Schema.String)
   })),
   messages: {
     Place: DgenServer.call({ payload: { user: Schema.String }, error: IdTaken }),
@@ -66,13 +72,16 @@ export const OrderHost = Order.layerHost(Order.behaviour({
       })
       return DgenServer.reply(undefined, { ...order, user, status: "paying", attempt, executionId })
     }),
-    CheckoutEnded: Effect.fnUntraced(function*({ id, outcome }, order, { tuid }) {
+    CheckoutEnded: Effect.fnUntraced(function*(ended, order, { tuid }) {
+      const { id, outcome } = ended
+      const orderId = String(tuid[0])
+      // An operator's command can end the execution without the finalizer of `pay`.
+      yield* closeAtEndTx(orderId, { ended, keep: outcome._tag === "Succeeded" })
       if (order === null || order.status === "paid") return DgenServer.noReply(order)
       if (outcome._tag === "Succeeded") {
         // A cancellation is now too late, and the shop keeps the money.
-        const orderId = String(tuid[0])
         yield* Effect.orDie(Shipments.add(orderId, orderId))
-        return DgenServer.noReply({ ...order, status: "paid" })
+        return DgenServer.noReply({ ...order, status: "paid", paymentId: outcome.value })
       }
       // An earlier attempt can end again, after an operator has retried it. That says nothing about the current attempt.
       return DgenServer.noReply(id === order.executionId ? { ...order, status: "unpaid" } : order)

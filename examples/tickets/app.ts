@@ -3,12 +3,13 @@ import { Layer } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { backendAt } from "../support/backend.ts"
+import { OrderHost } from "./order.ts"
 import { Show, show } from "./show.ts"
 
 const store = process.env["TICKETS_STORE"] ?? ".data/tickets.db"
 
 export const dgen = await DgenPromise.make(
-  Show.layerHost(show).pipe(
+  Layer.merge(Show.layerHost(show), OrderHost).pipe(
     // When a process is killed, another one continues its checkouts after this time.
     Layer.provideMerge(DgenWorkflow.layer({ leaseTimeout: "5 seconds" })),
     Layer.provideMerge(Tenant.layer(["demo", "tickets"])),

@@ -1,4 +1,4 @@
-/** A buyer's record of one purchase. Orders need no host, because only their show changes them, with `callTx`. */
+/** A buyer's record of one purchase. Only its show changes an order, with `callTx`. */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 
@@ -25,3 +25,6 @@ export const order = Order.behaviour({
     Close: ({ paid }, state) => DgenServer.reply(undefined, { ...state, status: paid ? "paid" : "failed" })
   }
 })
+
+/** No message waits for this host. But without it, `deploy check` finds no code for the stored orders. */
+export const OrderHost = Order.layerHost(order)

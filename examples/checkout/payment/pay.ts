@@ -11,8 +11,9 @@
  * `confirm: true`, as for a saved card, escapes the first rule, and a partial refund escapes the second. For those, use
  * `DgenWorkflow.compensable`.
  *
- * To use the folder, provide `StripeLive`, serve `WebhookRoute`, and run `SettlementWorker` and a worker of `Alerts`.
- * It has been tested only against an imitation of Stripe, so try it in a sandbox first.
+ * To use the folder, provide `StripeLive`, serve `WebhookRoute`, and run `PaymentHost`, `SettlementWorker` and a
+ * worker of `Alerts`. Call `closeAtEndTx` in the handler of the execution's `onEnd`. The folder has been tested only
+ * against an imitation of Stripe, so try it in a sandbox first.
  */
 import { Effect, Exit, Option, Stream } from "effect"
 import { DgenWorkflow } from "effect-dgen"

@@ -17,6 +17,10 @@ const Settlements = Jobs.make("settle payment", { data: Settlement })
 export const settleTx = (id: string, keep: boolean) =>
   Effect.orDie(Settlements.add(id, { id, keep }, { ifExists: "ignore" }))
 
+/** Replaces the decision to keep the PaymentIntent `id`. The job is the same, so the two decisions never run at once. */
+export const reverseTx = (id: string) =>
+  Effect.orDie(Settlements.add(id, { id, keep: false }, { ifExists: "resubmit" }))
+
 const refund = (id: string) =>
   // Never add an `amount` here. Stripe accepts a partial refund twice, so a repetition would refund that amount again.
   callStripe((stripe) => stripe.refunds.create({ payment_intent: id })).pipe(

@@ -1,11 +1,11 @@
 /**
  * One server per order remembers the order's payment. It lets an order have only one payment at a time, and shows that
- * payment to the HTTP handlers. Its handlers run in their caller's transaction, so it needs no host.
+ * payment to the HTTP handlers. Its handlers run in their caller's transaction.
  */
 import { Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
-import { settleTx } from "./settle.ts"
+import { reverseTx, settleTx } from "./settle.ts"
 import { NotPaid } from "./stripe.ts"
 
 /** Ends the wait for the PaymentIntent `id`. The name has the id, so that one payment cannot end the wait for another. */
@@ -15,12 +15,17 @@ export const Paid = (id: string) => DurableDeferred.make(`paid ${id}`)
 const OpenPayment = Schema.Struct({ id: Schema.String, token: DurableDeferred.Token, executionId: Schema.String })
 export const isOpen = Schema.is(OpenPayment)
 
+/** A payment whose money the shop keeps. */
+const KeptPayment = Schema.Struct({ kept: OpenPayment })
+export const isKept = Schema.is(KeptPayment)
+
 export class Payment extends DgenServer.Service<Payment>()("Payment", {
   hosted: true,
-  state: Schema.Union([Schema.Literals(["unpaid", "paid"]), OpenPayment]),
+  state: Schema.Union([Schema.Literal("unpaid"), OpenPayment, KeptPayment]),
   messages: {
     Open: DgenServer.call({ payload: OpenPayment, error: NotPaid, transactional: true }),
-    Close: DgenServer.call({ payload: { id: Schema.String, keep: Schema.Boolean }, transactional: true })
+    Close: DgenServer.call({ payload: { id: Schema.String, keep: Schema.Boolean }, transactional: true }),
+    Reverse: DgenServer.call({ transactional: true })
   }
 }) {}
 
@@ -29,7 +34,7 @@ export const payment = Payment.behaviour({
   handlers: {
     Open: Effect.fnUntraced(function*(next, state) {
       // Otherwise a second execution for the same order could make the customer pay twice.
-      if (state === "paid" || (isOpen(state) && state.executionId !== next.executionId)) {
+      if (isKept(state) || (isOpen(state) && state.executionId !== next.executionId)) {
         return yield* new NotPaid({ reason: "The order has another payment" })
       }
       // An operator's retry has discarded the step that opened the earlier payment, so no finalizer will close that one.
@@ -40,7 +45,15 @@ export const payment = Payment.behaviour({
       yield* settleTx(id, keep)
       // A payment that `Open` has refused is closed too. That must not change the state of the order's other payment.
       if (!isOpen(state) || state.id !== id) return DgenServer.reply(undefined, state)
-      return DgenServer.reply(undefined, keep ? "paid" : "unpaid")
+      return DgenServer.reply(undefined, keep ? { kept: state } : "unpaid")
+    }),
+    Reverse: Effect.fnUntraced(function*(_, state) {
+      if (!isKept(state)) return DgenServer.reply(undefined, state)
+      yield* reverseTx(state.kept.id)
+      return DgenServer.reply(undefined, "unpaid")
     })
   }
 })
+
+/** No message waits for this host. But without it, `deploy check` finds no code for the stored payments. */
+export const PaymentHost = Payment.layerHost(payment)

@@ -1,17 +1,19 @@
 /** Runs the commands of the checkout example. None of these runs sends a request to Stripe. */
-import { Effect, Layer, Logger, Stream } from "effect"
-import { Admin, SqliteBackend, Tenant } from "effect-dgen"
+import { Effect, Layer, Logger } from "effect"
+import { Deployment, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
 import { execFile, spawn } from "node:child_process"
 import { once } from "node:events"
 import * as path from "node:path"
 import { assert, it, onTestFinished } from "vitest"
-import { WEBHOOK_SECRET, webhookRequest } from "../../../../examples/checkout/fakeStripe.ts"
+import { Workers } from "../../../../examples/checkout/app.ts"
+import { connect, FakeStripe, WEBHOOK_SECRET, webhookRequest } from "../../../../examples/checkout/fakeStripe.ts"
 import { clientSecret } from "../../../../examples/checkout/payment/pay.ts"
-import { Order } from "../../../../examples/checkout/shop.ts"
+import { StripeApi } from "../../../../examples/checkout/payment/stripe.ts"
+import { Order, OrderHost } from "../../../../examples/checkout/shop.ts"
 import { freePort } from "../../../support/freePort.ts"
 import { temporaryFolder } from "../../../support/temporary.ts"
 import { markdownBlocks, root } from "../../documents.ts"
-import { ORDER, Shop } from "./shop.ts"
+import { ORDER } from "./shop.ts"
 
 const MAIN = path.join(root, "examples", "checkout", "main.ts")
 
@@ -62,31 +64,22 @@ it("the served webhook checks the signature and the size, and passes an alert on
   await untilOutput("ALERT: Stripe reports refund.failed for the payment pi_1")
 })
 
-it("the command close refunds an order whose execution was removed, and refuses an unknown or a running one", () => {
-  const env = makeEnv()
-  const shop = new Shop()
-  const assertClose = (code: number, text: string) =>
-    Effect.map(Effect.promise(() => run(["close", ORDER], env)), (result) => {
-      assert.include(result.stdout, text)
-      assert.strictEqual(result.code, code)
-    })
-  const refunded = Promise.withResolvers<void>()
-  const worker = shop.workerProcess(() => shop.requests.includes("refund") && refunded.resolve())
-  const store = SqliteBackend.layer({ filename: env.CHECKOUT_STORE })
-  return Effect.gen(function*() {
-    yield* assertClose(1, "There is no order")
+it("the shop passes the complete deployment check after its first order", () => {
+  const app = Layer.merge(Workers, OrderHost).pipe(
+    Layer.provideMerge([DgenWorkflow.layer(), Layer.succeed(StripeApi, connect(new FakeStripe().fetch))])
+  )
+  const placeOrder = Effect.gen(function*() {
     const order = yield* Order.client({ tuid: [ORDER] })
     yield* order.call("Place", { user: "ada" }, { timeout: "1 minute" })
-    shop.stripe.confirm((yield* clientSecret(ORDER))!, "card")
-    yield* assertClose(1, "has not ended")
-
-    yield* Tenant.transact(Admin.workflows.remove("Checkout", (yield* order.state)!.executionId, { force: true }))
-    yield* Stream.runDrain(Stream.takeWhile(order.changes, (state) => state?.status === "paying"))
-    yield* assertClose(0, "The payment will be given back.")
-    yield* Effect.promise(() => refunded.promise)
-    assert.strictEqual(shop.cents, 0)
+    yield* clientSecret(ORDER)
+  })
+  const store = SqliteBackend.layer({ filename: makeEnv().CHECKOUT_STORE })
+  return Effect.gen(function*() {
+    yield* Effect.provide(placeOrder, app)
+    const { findings } = yield* Deployment.check(app, { complete: true })
+    assert.deepStrictEqual(findings, [])
   }).pipe(
-    Effect.provide(Layer.provide(Layer.merge(shop.httpProcess, worker), [store, Logger.layer([])])),
+    Effect.provide(Layer.provideMerge(Tenant.layer(["shop"]), [store, Logger.layer([])])),
     Effect.runPromise
   )
 })

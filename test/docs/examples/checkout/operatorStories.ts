@@ -1,9 +1,9 @@
-/** What an operator's commands do to a checkout, and how `closePayment` repairs it. */
+/** What an operator's commands do to a checkout, and how `closeAtEndTx` and `closePayment` repair it. */
 import { assert, vi } from "@effect/vitest"
 import { Effect } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import { Activity } from "effect/workflow"
-import { closePayment } from "../../../../examples/checkout/payment/close.ts"
+import { Activity, Workflow } from "effect/workflow"
+import { closeAtEndTx, closePayment } from "../../../../examples/checkout/payment/close.ts"
 import { pay } from "../../../../examples/checkout/payment/pay.ts"
 import { payment } from "../../../../examples/checkout/payment/state.ts"
 import { NotPaid } from "../../../../examples/checkout/payment/stripe.ts"
@@ -43,6 +43,10 @@ const giveUpFinalizer = Effect.fnUntraced(function*(shop: Shop, endFunction: Eff
   assert.lengthOf(givenUp, 1)
 }, Effect.scoped)
 
+/** Does what the order's handler does with the message about an end without success. */
+const deliverEnd = (shop: Shop, id: string, _tag: "Failed" | "Removed") =>
+  shop.run(Tenant.transact(closeAtEndTx(ORDER, { ended: { id, outcome: { _tag } }, keep: false })))
+
 /** Each of these ends the checkout of a paid order without a shipment, and without its finalizer. */
 const COMMANDS: Record<string, (shop: Shop, id: string) => Effect.Effect<unknown, unknown>> = {
   "give-up": (shop) => giveUpFinalizer(shop, shop.browse("POST", "/cancel")),
@@ -55,19 +59,11 @@ const COMMANDS: Record<string, (shop: Shop, id: string) => Effect.Effect<unknown
 }
 
 const commandStories = Object.entries(COMMANDS).map(([name, command]): [string, Story] => [
-  `after ${name}, closePayment refunds a paid order, which can then be paid again`,
+  `after ${name}, the shop refunds a paid order, which can then be paid again`,
   function*(shop) {
     const intent = yield* shop.placeAndPay("card")
     yield* command(shop, yield* shop.run(firstCheckout))
     yield* shop.untilStatus("unpaid")
-
-    // This is the harm that the example warns of.
-    yield* shop.browse("POST")
-    yield* shop.untilStatus("unpaid")
-    assert.deepStrictEqual([shop.cents, shop.hasGoods, shop.alerts.size], [1900, false, 0])
-
-    assert.isTrue(yield* shop.run(closePayment(ORDER, { keep: false })))
-    assert.isFalse(yield* shop.run(closePayment(ORDER, { keep: false })))
     yield* shop.until("the payment is refunded", () => intent.refunded === 1900)
     yield* shop.placeAndPay("card")
     return SOLD
@@ -76,13 +72,54 @@ const commandStories = Object.entries(COMMANDS).map(([name, command]): [string, 
 
 export const operatorStories: Record<string, Story> = {
   ...Object.fromEntries(commandStories),
-  *"after give-up, closePayment keeps the money of an order that has shipped, and then refuses to refund it"(shop) {
+  *"after give-up, the shop keeps the money of an order that ships, and closePayment refuses to refund it"(shop) {
     yield* shop.placeAndPay("card")
     yield* giveUpFinalizer(shop, Effect.void)
     yield* shop.untilStatus("paid")
-    assert.isTrue(yield* shop.run(closePayment(ORDER, { keep: true })))
     assert.isFalse(yield* shop.run(closePayment(ORDER, { keep: true })))
     assert.include((yield* shop.run(Effect.flip(closePayment(ORDER, { keep: false })))).message, "was kept")
+    return SOLD
+  },
+  *"without onEnd, a removed execution keeps the money until closePayment refunds it"(shop) {
+    const { id } = yield* shop.startAndPay(saleWith(shop, "fails"), RepairableSale)
+    yield* shop.untilExecution(RepairableSale, id, "stopped")
+    yield* shop.run(Tenant.transact(Admin.workflows.remove("RepairableSale", id, { force: true })))
+
+    // This is the harm that the page warns of.
+    yield* shop.wait("10 minutes")
+    assert.deepStrictEqual([shop.cents, shop.hasGoods, shop.alerts.size], [1900, false, 0])
+
+    assert.isTrue(yield* shop.run(closePayment(ORDER, { keep: false })))
+    assert.isFalse(yield* shop.run(closePayment(ORDER, { keep: false })))
+    return NOT_SOLD
+  },
+  *"a full refund by hand beside the shop's own refund repays only once"(shop) {
+    const intent = yield* shop.placeAndPay("card")
+    intent.refunded = intent.amount
+    yield* COMMANDS["terminate"]!(shop, yield* shop.run(firstCheckout))
+    yield* shop.until("the shop has asked for its refund", () => shop.requests.includes("refund"))
+    return NOT_SOLD
+  },
+  *"a late message about an earlier end does not refund the payment of an execution that goes on"(shop) {
+    yield* shop.placeAndPay("card")
+    yield* deliverEnd(shop, yield* shop.run(firstCheckout), "Failed")
+    return SOLD
+  },
+  *"a late message about an earlier end does not refund the payment of an execution that has succeeded"(shop) {
+    yield* shop.placeAndPay("card")
+    yield* shop.untilStatus("paid")
+    yield* deliverEnd(shop, yield* shop.run(firstCheckout), "Failed")
+    return SOLD
+  },
+  *"an execution that is removed after its finalizer has kept the money is refunded, and can be paid again"(shop) {
+    const laterFinalizer = Workflow.addFinalizer(() => Activity.make({ name: "unlock", execute: Effect.die("a bug") }))
+    const { id } = yield* shop.startAndPay(Effect.andThen(laterFinalizer, pay(ORDER, PRICE)))
+    yield* shop.untilExecution(Sale, id, "stopped")
+    yield* shop.run(Tenant.transact(Admin.workflows.remove("Sale", id, { force: true })))
+    assert.include((yield* shop.run(Effect.flip(closePayment(ORDER, { keep: false })))).message, "was kept")
+    yield* deliverEnd(shop, id, "Removed")
+    yield* shop.until("the payment is refunded", () => shop.cents === 0)
+    yield* shop.placeAndPay("card")
     return SOLD
   },
   *"closePayment refuses an order whose execution goes on"(shop) {
