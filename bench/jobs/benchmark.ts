@@ -1,11 +1,14 @@
-/** Each process adds empty jobs and runs them. A job counts once it is finished in the database. */
+/** Each process adds jobs and runs them. A job counts once it is finished in the database. */
 import { type Benchmark, type Contender, EFFECT_DGEN, WARM_UP_SECONDS } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
+import { newSqliteUrl } from "../support/sql.ts"
 import { createCounterFile } from "./counters.ts"
 import { type Load, SINGLE } from "./queue.ts"
 import { describeRedis, startRedis } from "./redisServer.ts"
 
 const BATCHED: Load = { batchSize: 500, concurrency: 4, maxBacklog: 5_000 }
+
+const WITH_DATA: Load = { ...SINGLE, dataBytes: 600 }
 
 const start = (file: string, settings: object): Contender["start"] => (environment, processes) => {
   const counterFile = createCounterFile(environment.cleanUp)
@@ -58,6 +61,30 @@ export const bulkJobs: Benchmark = {
       title: "Jobs of 1,000 keys, in batches",
       warmUpSeconds: WARM_UP_SECONDS,
       contenders: withKeys(BATCHED)
+    }
+  ]
+}
+
+const onSqlite: Contender = {
+  ...EFFECT_DGEN,
+  start: (environment, processes) =>
+    start("./effectDgen.ts", WITH_DATA)(
+      { ...environment, url: newSqliteUrl(environment.folder), postmaster: undefined },
+      processes
+    )
+}
+
+export const dataJobs: Benchmark = {
+  ...jobs,
+  about: "Jobs with UUIDs and 600 bytes of data, on PostgreSQL and SQLite, beside Graphile Worker, pg-boss and BullMQ",
+  cases: [
+    { id: "postgres", title: "Jobs of 600 bytes", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(WITH_DATA) },
+    {
+      id: "sqlite",
+      title: "Jobs of 600 bytes on SQLite",
+      warmUpSeconds: WARM_UP_SECONDS,
+      // None of the peers runs on SQLite. Redis is the one that needs no PostgreSQL either.
+      contenders: [onSqlite, ...contenders(WITH_DATA).filter(({ id }) => id === "bullmq")]
     }
   ]
 }

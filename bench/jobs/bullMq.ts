@@ -61,7 +61,9 @@ export const start = async (settings: Settings & { readonly port?: number }): Pr
   await Promise.all(clients.map((client) => client.on("error", console.error).waitUntilReady()))
   return produceFor(settings, counters, {
     add: (mails) =>
-      batchSize === 1 ? queue.add("mail", mails[0]) : queue.addBulk(mails.map((data) => ({ name: "mail", data }))),
+      batchSize === 1
+        ? queue.add("mail", mails[0], mails[0]!.uuid ? { jobId: mails[0]!.uuid } : {})
+        : queue.addBulk(mails.map((data) => ({ name: "mail", data }))),
     countFinished: () => queue.getCompletedCount()
   })
 }

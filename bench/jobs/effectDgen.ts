@@ -5,13 +5,20 @@ import type { Participant } from "../support/load.ts"
 import { openCounters } from "./counters.ts"
 import { type Mail, produceFor, type Settings } from "./queue.ts"
 
-const Mails = Jobs.make("mail", { data: Schema.Struct({ id: Schema.Int, to: Schema.String }) })
+const Mails = Jobs.make("mail", {
+  data: Schema.Struct({
+    id: Schema.Int,
+    to: Schema.String,
+    uuid: Schema.optionalKey(Schema.String),
+    text: Schema.optionalKey(Schema.String)
+  })
+})
 
 /** With `keys`, the jobs get that many concurrency keys in turn. No limit applies to a key. */
 const add = (mails: ReadonlyArray<Mail>, keys: number | undefined) => {
   const optionsOf = (mail: Mail) => keys === undefined ? undefined : { concurrencyKey: mail.id % keys }
   const first = mails[0]!
-  if (mails.length === 1) return Effect.asVoid(Mails.add(first.id, first, optionsOf(first)))
+  if (mails.length === 1) return Effect.asVoid(Mails.add(first.uuid ?? first.id, first, optionsOf(first)))
   return Effect.asVoid(Mails.addAll(mails.map((mail) => ({ id: mail.id, data: mail, ...optionsOf(mail) }))))
 }
 

@@ -22,7 +22,7 @@ export const start = async (settings: Settings): Promise<Participant> => {
   const participant = produceFor(settings, counters, {
     add: (mails) =>
       batchSize === 1
-        ? utils.addJob("mail", mails[0])
+        ? utils.addJob("mail", mails[0], mails[0]!.uuid ? { jobKey: mails[0]!.uuid } : {})
         : utils.addJobs(mails.map((payload) => ({ identifier: "mail", payload }))),
     // Graphile Worker deletes a job when it finishes.
     countFinished: async (added) =>

@@ -25,7 +25,7 @@ export const start = async (settings: Settings): Promise<Participant> => {
   })
   return produceFor(settings, counters, {
     add: async (mails) => {
-      if (batchSize === 1) await boss.send("mail", mails[0])
+      if (batchSize === 1) await boss.send("mail", mails[0], mails[0]!.uuid ? { id: mails[0]!.uuid } : {})
       else await boss.insert("mail", mails.map((data) => ({ data })))
     },
     countFinished: async () =>

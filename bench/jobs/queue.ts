@@ -1,4 +1,5 @@
 /** The load that every job queue gets. */
+import { randomBytes, randomUUID } from "node:crypto"
 import { setTimeout as sleep } from "node:timers/promises"
 import { inParallel, type Participant } from "../support/load.ts"
 import type { Counters, CounterSettings } from "./counters.ts"
@@ -11,6 +12,8 @@ export interface Load {
   readonly concurrency: number
   /** The producers wait while this many jobs wait for each process. */
   readonly maxBacklog: number
+  /** If set, each job is added under a UUID, and its data has about this many bytes as JSON. */
+  readonly dataBytes?: number
 }
 
 /** Jobs one by one. */
@@ -20,7 +23,14 @@ export interface Settings extends Load, CounterSettings {
   readonly url: string
 }
 
-export type Mail = { readonly id: number; readonly to: string }
+export type Mail = { readonly id: number; readonly to: string; readonly uuid?: string; readonly text?: string }
+
+/** The text is random, so that no store can compress it much. */
+const withText = (mail: Mail, bytes: number): Mail => {
+  const empty = { ...mail, uuid: randomUUID(), text: "" }
+  const length = bytes - JSON.stringify(empty).length
+  return { ...empty, text: randomBytes(length).toString("base64").slice(0, length) }
+}
 
 /** A queue whose workers are running. */
 export interface Queue {
@@ -33,9 +43,12 @@ export interface Queue {
 export const POLL_MILLIS = 10
 
 export const produceFor = (settings: Settings, { increase, total }: Counters, queue: Queue): Participant => {
-  const { batchSize, concurrency, maxBacklog, processes, processIndex } = settings
+  const { batchSize, concurrency, dataBytes, maxBacklog, processes, processIndex } = settings
   let offered = 0
-  const nextMail = (): Mail => ({ id: offered++ * processes + processIndex, to: "ada@example.com" })
+  const nextMail = (): Mail => {
+    const mail = { id: offered++ * processes + processIndex, to: "ada@example.com" }
+    return dataBytes === undefined ? mail : withText(mail, dataBytes)
+  }
   const addBatch = async () => {
     increase("offered", batchSize)
     await queue.add(Array.from({ length: batchSize }, nextMail))

@@ -262,6 +262,7 @@ export const TABLES = {
   commitLock: lockTable,
   jobs: rateTables,
   bulkJobs: rateTables,
+  dataJobs: rateTables,
   workflows: rateTables,
   delayedWorkflows: rateTables,
   tpcb: rateTables,

@@ -8,7 +8,7 @@ import { everyday } from "../everyday/benchmark.ts"
 import { fastPaths } from "../fastPaths/benchmark.ts"
 import { foundationDb } from "../foundationDb/benchmark.ts"
 import { idle } from "../idle/benchmark.ts"
-import { bulkJobs, jobs } from "../jobs/benchmark.ts"
+import { bulkJobs, dataJobs, jobs } from "../jobs/benchmark.ts"
 import { catchUp, retention } from "../largeStore/benchmark.ts"
 import { overload } from "../overload/benchmark.ts"
 import { steadyState } from "../steadyState/benchmark.ts"
@@ -27,6 +27,7 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   commitLock,
   jobs,
   bulkJobs,
+  dataJobs,
   workflows,
   delayedWorkflows,
   tpcb,
