@@ -1,8 +1,9 @@
 /** Runs the table of outcomes in the guide to workflows with the engine's defaults. */
 import { assert } from "@effect/vitest"
 import { Console, Duration, Effect, Exit, Layer, Logger, Option, Schedule, Schema } from "effect"
-import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, Backend, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableClock, Workflow } from "effect/workflow"
+import { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
 import { controlledProcess } from "../../support/commits.ts"
 import { untilTrue } from "../../support/until.ts"
 import { downtime, scenario } from "../scenario.ts"
@@ -94,6 +95,23 @@ testOutcomes("docs/guides/workflows.md", scenario, {
     assert.isTrue(Exit.isSuccess(exit))
     assert.deepStrictEqual(started, ["greet", "tips", "tips"])
     assert.closeTo(Duration.toSeconds(duration), 30, 10)
+  },
+
+  *"PostgreSQL restarts or fails over"() {
+    const [keys, lines] = [[] as Array<string>, [] as Array<string>]
+    const timeline = new StoreTimeline()
+    const execute = Effect.map(DgenWorkflow.idempotencyKey("charge"), (key) => {
+      // The driver for PostgreSQL starts a new epoch after each restart and each failover.
+      if (keys.push(key) === 1) timeline.advance()
+    })
+    const backend = Layer.succeed(Backend.Backend, { ...yield* Backend.Backend, timeline })
+    const exit = yield* run(() => Activity.make({ name: "charge", execute })).pipe(
+      Effect.provide(Layer.provide(Tenant.layer(["failover"]), backend)),
+      Effect.provide(Logger.layer([Logger.map(Logger.formatLogFmt, (line) => lines.push(line))]))
+    )
+    assert.isTrue(Exit.isSuccess(exit))
+    assert.deepStrictEqual(keys, [keys[0], keys[0]])
+    assert.match(lines.join(), /level=WARN .*the store has restarted, failed over or been restored.*runs again/)
   },
 
   *"The function logs during a replay"() {
