@@ -54,7 +54,8 @@ jobs:
   foundationdb:
     name: FoundationDB
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    # On a real cluster, the store suites wait in real time, so they can take hours. This is the highest limit of GitHub.
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
