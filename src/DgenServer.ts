@@ -297,7 +297,7 @@ export const fromOf = <C extends ProtocolTypes.Call<any, any, any, boolean>>(
  *
  * const sent: Array<string> = []
  * const OrdersActions = Orders.layerActions({
- *   // The context's `id` is the same on both attempts, so a mail service could use it to deduplicate.
+ *   // The context's `id` is the same on both attempts, so it can be the idempotency key of a provider's HTTP API.
  *   Confirm: ({ order, to }, { attempt }) =>
  *     attempt === 1 ? Effect.fail("connection refused") : Effect.sync(() => { sent.push(`order ${order} to ${to}`) })
  * })

@@ -168,6 +168,10 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   /**
    * Limits how many attempts of this type start per time window, across all processes. There is no limit by default.
    * The window is measured by the clocks of your machines, and a high rate can stay slightly below its limit.
+   *
+   * `tenants problems` reports jobs that wait for this limit for over a minute, even in a healthy campaign of many mails.
+   * It does not report jobs that wait for their concurrency key's limit. So give all campaigns one `concurrencyKey`, and
+   * set `rateLimitPerConcurrencyKey` slightly below this limit.
    */
   readonly rateLimit?: RateLimit | undefined
   /**

@@ -1,12 +1,13 @@
 /**
  * A shop that confirms each order by email. The email is a durable action: the transaction that places the order also
  * writes the action to the outbox, where it stays until it succeeds, even if the process crashes. The action runs at
- * least once, always with the same id, so the email service can deduplicate it.
+ * least once, always with the same id, so an email service whose HTTP API takes an idempotency key can deduplicate it.
+ * SMTP has no such key: see "Send a mail" in docs/how-to/job-recipes.md.
  */
 import { Context, Effect, Layer, Schema } from "effect"
 import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
 
-/** The email service. It sends at most one email per id. */
+/** The email service's HTTP API. It sends at most one email per id. */
 export class Mailer extends Context.Service<Mailer, {
   readonly send: (mail: { readonly id: string; readonly to: string; readonly text: string }) => Effect.Effect<void>
 }>()("examples/Mailer") {}

@@ -10,7 +10,10 @@ export const Receipts = Jobs.make("receipts", {
   maxAttempts: 12
 })
 
-/** A job runs at least once, so give your email provider the job's `idempotencyKey`. */
+/**
+ * A job runs at least once, so give the job's `idempotencyKey` to your email provider's
+ * HTTP API. SMTP has no such key: see "Send a mail" in the recipes for jobs.
+ */
 export const ReceiptWorker = Receipts.layerWorker(({ data }) =>
   Effect.log(`Sent ${data.account} a receipt for ${data.amount}`)
 )
