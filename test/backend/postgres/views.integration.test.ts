@@ -340,6 +340,19 @@ describe("the SQL views", () => {
       assert.strictEqual(Number(Buffer.from((yield* Tenant.transact(Transaction.get(["n"])))!).readBigInt64LE()), count)
     }))
 
+  test("after the documented statements, a large value is compressed with lz4", () =>
+    Effect.gen(function*() {
+      const [statements] = readText("docs/operations/postgresql.md").match(/^SET lock_timeout[^`]*COMPRESSION.*/m)!
+      const value = new Uint8Array(10_000).fill(7)
+      const query = yield* session
+      yield* Effect.andThen(query(statements), Tenant.transact(Transaction.set(["large"], value)))
+      assert.deepStrictEqual(Array.from((yield* Tenant.transact(Transaction.get(["large"])))!), Array.from(value))
+      const rows = yield* run(
+        "SELECT pg_column_compression(value) AS method FROM effect_dgen.data WHERE length(value) >= 10000"
+      )
+      assert.deepStrictEqual(rows, [{ method: "lz4" }])
+    }))
+
   test("damaged keys and values fail no view", () =>
     Effect.gen(function*() {
       const query = yield* session
