@@ -123,7 +123,7 @@ const EXPIRY_DELAY = "26 hours"
 const PING_INTERVAL = "11 minutes"
 
 /**
- * Counts the remaining keys twice: as soon as the queue is drained, and a day later. By then all earlier processes have
+ * Counts the remaining keys twice: as soon as the queue is drained, and two days later. By then all earlier processes have
  * been killed, and only a new server and the sender are running.
  */
 export const settle = (world: World, ended: ReadonlyArray<{ readonly kill: Effect.Effect<void> }>) =>
@@ -132,12 +132,17 @@ export const settle = (world: World, ended: ReadonlyArray<{ readonly kill: Effec
     const responder = yield* Responder.client()
     const isDone = yield* awaitDrained(responder)
     const soon = yield* countOwnedKeys
-    for (const process of ended) yield* process.kill
-    yield* Effect.sleep(EXPIRY_DELAY)
-    yield* world.spawn("last server", serve(10))
-    for (let i = 0; i < 4; i++) {
-      yield* Effect.retry(responder.cast("Ping"), { times: 10 })
-      yield* Effect.sleep(PING_INTERVAL)
+    // A reply that is written after its caller's layer has closed has no record. The first sweep writes one, and only a
+    // sweep after that record's expiry deletes the reply.
+    let running = ended
+    for (const name of ["next server", "last server"]) {
+      for (const process of running) yield* process.kill
+      yield* Effect.sleep(EXPIRY_DELAY)
+      running = [yield* world.spawn(name, serve(10))]
+      for (let i = 0; i < 4; i++) {
+        yield* Effect.retry(responder.cast("Ping"), { times: 10 })
+        yield* Effect.sleep(PING_INTERVAL)
+      }
     }
     return { isDone, soon, late: yield* countOwnedKeys }
   }).pipe(Effect.provide(tenant))
