@@ -348,7 +348,7 @@ describe("the SQL views", () => {
       yield* Effect.andThen(query(statements), Tenant.transact(Transaction.set(["large"], value)))
       assert.deepStrictEqual(Array.from((yield* Tenant.transact(Transaction.get(["large"])))!), Array.from(value))
       const rows = yield* run(
-        "SELECT pg_column_compression(value) AS method FROM effect_dgen.data WHERE length(value) >= 10000"
+        `SELECT pg_column_compression(value) AS method FROM effect_dgen.data WHERE value = '\\x${hex(value)}'`
       )
       assert.deepStrictEqual(rows, [{ method: "lz4" }])
     }))
