@@ -35,7 +35,8 @@ const [sqliteBackup, sqliteRestore, dump, restore, fdbBackup, fdbRestore, move, 
 )
 const [restoreCopy, restoreTenant, ...otherRestores] = blocksOf("how-to/partial-restore")
 const [vacuum, ...otherSqlite] = blocksOf("operations/sqlite")
-const [grantApp, grantReaders, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
+// `backend/postgres/views.integration.test.ts` runs the third block, which sets the compression.
+const [grantApp, grantReaders, , reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
 const [memory] = blocksOf("decisions/0021-postgres", "sql")
 const [installRoutines, subscribe, switchOver, ...otherPostgres] = blocksOf("operations/postgresql")
 const [pause, resume, check, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)npx [^`]+/gm)!
