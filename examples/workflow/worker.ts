@@ -18,10 +18,13 @@ let requests = 0
 const checkAddress = (orderId: string) =>
   Effect.suspend(() => ++requests === 1 ? new Unavailable() : print(`check the address for order ${orderId}`))
 
+// The engine would suspend an execution that waits in `Effect.never`. With a pending promise, the worker keeps its lease.
+const awaitKill = Effect.promise(() => new Promise<void>(() => process.send!("paused")))
+
 const ServicesLive = Layer.succeed(
   Services,
   name === "worker 1"
-    ? { ...service, afterReserve: Effect.andThen(Effect.sync(() => process.send!("paused")), Effect.never) }
+    ? { ...service, afterReserve: awaitKill }
     : { ...service, afterReserve: Effect.void, checkAddress }
 )
 
