@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-        # The gate compares the fixtures of the stored format with the tags of the releases.
+        # The gate compares the fixtures of the stored format with their first versions in the history.
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup

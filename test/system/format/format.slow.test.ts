@@ -11,7 +11,7 @@ import { range, withDriver } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import * as Dump from "./dump.ts"
 import { finish } from "./finish.ts"
-import { ADVICE, FORMATS, read, readDumps } from "./fixtures.ts"
+import { ADVICE, FIXTURES, read, readDumps } from "./fixtures.ts"
 import { dumpTenants, loadTenants } from "./foundationDb.ts"
 import { clearManyRows, crashedRows, load, runningRows } from "./rows.ts"
 import { PATH } from "./scenario.ts"
@@ -114,22 +114,22 @@ describe("the current format", () => {
     }).pipe(Effect.provide(MemoryBackend.layer)))
 })
 
-describe.each(FORMATS)("format %i", (format) => {
+describe.each(FIXTURES)("the fixture %s", (fixture) => {
   it.live("a new process finishes the work in the rows of a released format", () =>
-    finish(MemoryBackend.layer, load(readDumps(format))))
+    finish(MemoryBackend.layer, load(readDumps(fixture))))
 
   it.live("a new process finishes the work in FoundationDB tenants of a released format, on the fake client", () => {
     const fake = makeFake()
     fake.advanceVersion(2 * Dump.FIRST_VERSION)
     return finish(
       fakeLayer(fake),
-      Effect.promise(() => loadTenants(fake.fdb, undefined, read("foundationdb.txt", format)))
+      Effect.promise(() => loadTenants(fake.fdb, undefined, read("foundationdb.txt", fixture)))
     )
   })
 
   it.live("a new process finishes the work in a SQLite store of a released format", () => {
-    const filename = path.join(folder, `${format}.db`)
-    withSqlite(filename, (db) => db.exec(expand(read("sqlite.sql", format), "x'")))
+    const filename = path.join(folder, `${fixture}.db`)
+    withSqlite(filename, (db) => db.exec(expand(read("sqlite.sql", fixture), "x'")))
     const cleared = Effect.flatMap(
       Backend.Backend,
       (backend) => withDriver(backend, (driver) => range(driver, "a", "b"))

@@ -8,15 +8,15 @@ import { importFoundationDb, load } from "../../../src/internal/backend/foundati
 import { startCluster } from "../../backend/foundationdb/throwawayCluster.ts"
 import { FIRST_VERSION } from "./dump.ts"
 import { finish } from "./finish.ts"
-import { FORMATS, read } from "./fixtures.ts"
+import { FIXTURES, read } from "./fixtures.ts"
 import { loadTenants } from "./foundationDb.ts"
 
 const found = findFoundationDb()
 const skipped = whySkipped(found) ??
   (found.clusterFile === undefined ? undefined : "FDB_CLUSTER_FILE names a cluster that is not temporary")
 
-for (const format of FORMATS) {
-  const title = `a new process finishes the work in FoundationDB tenants of format ${format}`
+for (const fixture of FIXTURES) {
+  const title = `a new process finishes the work in FoundationDB tenants of the fixture ${fixture}`
   if (skipped !== undefined) {
     it.skip(`${title}: ${skipped}`, () => {})
     continue
@@ -29,7 +29,7 @@ for (const format of FORMATS) {
       const fdb = yield* load(importFoundationDb)
       // The cluster recovers after its version has been advanced.
       yield* Effect.tryPromise(() =>
-        loadTenants(fdb, clusterFile, read("foundationdb.txt", format))
+        loadTenants(fdb, clusterFile, read("foundationdb.txt", fixture))
       ).pipe(
         Effect.retry({ schedule: Schedule.spaced("1 second"), times: 30 })
       )

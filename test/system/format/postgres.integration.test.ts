@@ -5,7 +5,7 @@ import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { run, server } from "../../backend/postgres/support.ts"
 import { client, ISOLATION_LEVELS } from "../../store/userTransaction/userClient.ts"
 import { finish, withAdvice } from "./finish.ts"
-import { FORMATS, read } from "./fixtures.ts"
+import { FIXTURES, read } from "./fixtures.ts"
 import { expand, SCHEMA } from "./sql.ts"
 
 const readHotKeys = Tenant.transact(Effect.all([Transaction.get(["hot"]), Transaction.get(["cleared"])])).pipe(
@@ -27,13 +27,13 @@ const useHotKeys = Effect.gen(function*() {
   assert.deepStrictEqual(yield* readHotKeys, [201 + ISOLATION_LEVELS.length, undefined])
 }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["postgres"])))
 
-for (const format of FORMATS) {
+for (const fixture of FIXTURES) {
   for (const routines of ["its own", "the current"]) {
-    it.live(`a new process finishes the work in a PostgreSQL store of format ${format}, with ${routines} routines`, () =>
+    it.live(`a new process finishes the work in a PostgreSQL store of the fixture ${fixture}, with ${routines} routines`, () =>
       Effect.gen(function*() {
         yield* run(`DROP SCHEMA IF EXISTS ${SCHEMA} CASCADE`)
-        yield* run(read("postgresSchema.sql", format))
-        yield* run(expand(read("postgresRows.sql", format), "'\\x"))
+        yield* run(read("postgresSchema.sql", fixture))
+        yield* run(expand(read("postgresRows.sql", fixture), "'\\x"))
         for (const table of ["hot_values", "long_keys", "pending_commits"]) {
           assert.isNotEmpty(yield* run(`SELECT FROM ${SCHEMA}.${table}`), table)
         }

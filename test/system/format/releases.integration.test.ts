@@ -1,43 +1,18 @@
 /** What a release has fixed stays as it was: its fixtures (rule U2), and the routines of its revision. */
 import { assert, beforeEach, describe, it } from "@effect/vitest"
-import { execFileSync } from "node:child_process"
+import { execFileSync, spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { readText } from "../../../scripts/portable.mjs"
 import { temporaryFolder } from "../../support/temporary.ts"
-import {
-  findRelease,
-  findRewritten,
-  hasHistory,
-  NO_HISTORY,
-  packageVersion,
-  readReleased,
-  releaseTags
-} from "./releases.ts"
+import { findRewritten, hasHistory, NO_HISTORY, readReleased } from "./releases.ts"
 import { describeRoutines, postgresRoutines, ROUTINES_FILE } from "./sql.ts"
 
 const current = describeRoutines()
 
-const assertRevised = (record: string) => {
-  const { digest, revision, version } = JSON.parse(record)
-  assert.isTrue(
-    current.revision > revision || (current.revision === revision && current.digest === digest),
-    `The PostgreSQL routines or views differ from revision ${revision} of version ${version}, and existing stores would keep the ` +
-      `old ones. Set ROUTINES_REVISION to ${
-        revision + 1
-      }. If no release has that revision yet, run \`npm run fixtures\` instead`
-  )
-}
-
 describe("the revision of the PostgreSQL routines", () => {
-  it("routines that differ from the recorded ones have a higher revision", () => assertRevised(readText(ROUTINES_FILE)))
-
-  it("the routines are recorded for the package's version", () =>
-    assert.strictEqual(
-      JSON.parse(readText(ROUTINES_FILE)).version,
-      packageVersion(),
-      "Run `npm run fixtures -- routines`"
-    ))
+  it("the current routines are recorded", () =>
+    assert.deepStrictEqual(JSON.parse(readText(ROUTINES_FILE)), current, "Run `npm run fixtures -- routines`"))
 
   it("every routine states its revision in the words that all releases look for", () => {
     const unmarked = postgresRoutines().filter((text) =>
@@ -47,10 +22,10 @@ describe("the revision of the PostgreSQL routines", () => {
   })
 })
 
-describe("the tags of the releases", () => {
+describe("the released commits", () => {
   beforeEach(({ skip }) => skip(!hasHistory(), NO_HISTORY))
 
-  it("no released fixture has been rewritten", () =>
+  it("no saved fixture or workflow history has been changed or deleted", () =>
     assert.deepStrictEqual(
       findRewritten(),
       [],
@@ -58,14 +33,29 @@ describe("the tags of the releases", () => {
     ))
 
   it("routines that differ from those of a release have a higher revision", () => {
-    for (const tag of releaseTags()) assertRevised(readReleased(tag, ROUTINES_FILE))
+    for (const { digest, revision } of readReleased(ROUTINES_FILE).map((record) => JSON.parse(record))) {
+      assert.isTrue(
+        current.revision > revision || (current.revision === revision && current.digest === digest),
+        `The PostgreSQL routines or views differ from revision ${revision}, and existing stores would keep the old ` +
+          `ones. Set ROUTINES_REVISION to ${revision + 1}`
+      )
+    }
+  })
+})
+
+describe("saved fixtures", () => {
+  it("the command that adds a fixture refuses to write a saved one again", () => {
+    const write = spawnSync(process.execPath, [path.join(import.meta.dirname, "write.ts")], { encoding: "utf8" })
+    assert.strictEqual(write.status, 1)
+    assert.match(write.stderr, /Nothing was written\. The fixture \d+ exists/)
   })
 
-  it("a format counts as released from its tag on, and a later commit cannot hide a change of its fixture", () => {
+  it("a fixture is guarded from its first commit on, and a later commit cannot hide a change of it", () => {
     const root = temporaryFolder()
     const git = (...args: Array<string>) =>
       execFileSync("git", ["-c", "user.name=a", "-c", "user.email=a@example.com", ...args], {
         cwd: root,
+        encoding: "utf8",
         stdio: "pipe"
       })
     const commit = (file: string, text: string) => {
@@ -73,22 +63,23 @@ describe("the tags of the releases", () => {
       fs.writeFileSync(path.join(root, file), text)
       git("add", ".")
       git("commit", "--no-gpg-sign", "--message", file)
+      return git("rev-parse", "--short", "HEAD").trim()
     }
     const fixture = (format: number) => `test/system/format/fixtures/${format}/running.txt`
     git("init")
-    commit("package.json", `{ "version": "0.1.0" }`)
-    commit("CHANGELOG.md", "## 0.1.0\n")
-    commit(fixture(1), "first")
-    assert.isUndefined(findRelease(1, root))
+    const history = { root, firstGuarded: commit(fixture(1), "first") }
+    const second = commit(fixture(2), "second")
+    assert.deepStrictEqual(findRewritten(history), [])
 
-    git("tag", "--no-sign", "v0.1.0")
+    commit(fixture(2), "rewritten")
+    fs.rmSync(path.join(root, fixture(1)))
+    assert.deepStrictEqual(findRewritten(history), [
+      `git checkout ${history.firstGuarded} -- ${fixture(1)}`,
+      `git checkout ${second} -- ${fixture(2)}`
+    ])
+
+    git("checkout", history.firstGuarded, "--", fixture(1))
     commit(fixture(2), "second")
-    assert.deepStrictEqual([findRelease(1, root), findRelease(2, root), findRewritten(root)], ["v0.1.0", undefined, []])
-    commit(fixture(1), "rewritten")
-    assert.deepStrictEqual(findRewritten(root), [`git checkout v0.1.0 -- ${fixture(1)}`])
-
-    commit("package.json", `{ "version": "0.1.1" }`)
-    git("tag", "--delete", "v0.1.0")
-    assert.throws(() => findRelease(1, root), "git fetch --tags")
+    assert.deepStrictEqual(findRewritten(history), [])
   })
 })

@@ -1,52 +1,54 @@
 /**
- * What has been released. The release workflow tags each published version, and no later commit can change what a tag
- * contains. A digest in the repository could be rewritten together with the files that it guards.
+ * What has been released, which is every commit since `FIRST_GUARDED`. The evidence is Git's history, because one commit
+ * could rewrite a checksum in the repository together with the files that it guards.
  */
 import { spawnSync } from "node:child_process"
 import * as path from "node:path"
-import { readText } from "../../../scripts/portable.mjs"
 
-const FIRST_RELEASE = "0.1.0"
+/** A repository, and its first commit after which no saved file may change. */
+export interface History {
+  readonly root: string
+  readonly firstGuarded: string
+}
 
-const ROOT = path.join(import.meta.dirname, "../../..")
+const FIRST_GUARDED = "cc53efafa"
 
-const FIXTURES = "test/system/format/fixtures"
+const OWN_HISTORY: History = { root: path.join(import.meta.dirname, "../../.."), firstGuarded: FIRST_GUARDED }
 
-const git = (root: string, ...args: Array<string>): string => {
+/** The folders with data as users have stored it. */
+const SAVED_FOLDERS = ["test/system/format/fixtures", "test/workflows/histories"]
+
+const git = ({ root }: History, ...args: Array<string>): string => {
   const { error, status, stderr, stdout } = spawnSync("git", args, { cwd: root, encoding: "utf8" })
   if (status !== 0) throw new Error(`git ${args.join(" ")} failed: ${error?.message ?? stderr}`)
   return stdout.trim()
 }
 
-export const NO_HISTORY = "needs a Git clone with its whole history, whose tags show what has been released"
+const linesOf = (text: string): Array<string> => text.split("\n").filter((line) => line !== "")
 
-export const hasHistory = (root = ROOT): boolean =>
-  spawnSync("git", ["rev-parse", "--is-shallow-repository", "--show-prefix"], { cwd: root, encoding: "utf8" })
-    .stdout?.trim() === "false"
+export const NO_HISTORY = "needs a Git clone with its whole history, which shows what has been released"
 
-export const packageVersion = (root = ROOT): string => JSON.parse(readText(path.join(root, "package.json"))).version
+export const hasHistory = (): boolean =>
+  spawnSync("git", ["merge-base", "--is-ancestor", FIRST_GUARDED, "HEAD"], { cwd: OWN_HISTORY.root }).status === 0
 
-/** Returns the tags of the releases so far. Only the package's own version may lack one, until it is published. */
-export const releaseTags = (root = ROOT): Array<string> => {
-  const own = packageVersion(root)
-  const listed = readText(path.join(root, "CHANGELOG.md")).match(/(?<=^## )\d\S*/gm) ?? []
-  const tags = git(root, "tag", "--list").split("\n")
-  return [...new Set([FIRST_RELEASE, ...listed, own])].flatMap((version) => {
-    if (tags.includes(`v${version}`)) return [`v${version}`]
-    if (version === own) return []
-    throw new Error(`Version ${version} has been released, but its tag v${version} is missing. Run git fetch --tags`)
+/** Returns the first guarded commit, and each later one that has changed one of the paths, the oldest first. */
+const commitsOf = (history: History, paths: ReadonlyArray<string>): Array<string> => [
+  history.firstGuarded,
+  ...linesOf(git(history, "rev-list", "--reverse", "--abbrev-commit", `${history.firstGuarded}..HEAD`, "--", ...paths))
+]
+
+/** Returns each text that a file has had. */
+export const readReleased = (file: string): Array<string> =>
+  commitsOf(OWN_HISTORY, [file]).map((commit) => git(OWN_HISTORY, "show", `${commit}:${file}`))
+
+/** Returns a command for each saved file that is missing or differs from its first version, which restores it. */
+export const findRewritten = (history: History = OWN_HISTORY): Array<string> => {
+  const seen = new Set<string>()
+  return commitsOf(history, SAVED_FOLDERS).flatMap((commit) => {
+    const list = (...args: Array<string>) => linesOf(git(history, ...args, commit, "--", ...SAVED_FOLDERS))
+    const added = list("ls-tree", "-r", "--name-only").filter((file) => !seen.has(file))
+    for (const file of added) seen.add(file)
+    return list("diff", "--name-only", "--no-renames").filter((file) => added.includes(file))
+      .map((file) => `git checkout ${commit} -- ${file}`)
   })
 }
-
-export const readReleased = (tag: string, file: string, root = ROOT): string => git(root, "show", `${tag}:${file}`)
-
-/** Returns the tag of a release that has the fixture of a format, if there is one. */
-export const findRelease = (format: number, root = ROOT): string | undefined =>
-  releaseTags(root).find((tag) => git(root, "ls-tree", tag, `${FIXTURES}/${format}`) !== "")
-
-/** Returns a command for each released file that was changed or deleted, which restores it. */
-export const findRewritten = (root = ROOT): Array<string> =>
-  releaseTags(root).flatMap((tag) =>
-    git(root, "diff", "--name-only", "--no-renames", "--diff-filter=a", tag, "--", FIXTURES)
-      .split("\n").filter((file) => file !== "").map((file) => `git checkout ${tag} -- ${file}`)
-  )

@@ -1,6 +1,6 @@
 /**
- * `npm run fixtures`: writes the fixture of the current format and records the routines, unless the format has been
- * released. With the argument `routines`, which `npm run release:version` passes, it only records the routines.
+ * `npm run fixtures -- LABEL`: saves what the library stores today as a new fixture. It never changes a saved one.
+ * The first fixture of a format has no label. With the argument `routines`, it records the routines instead.
  */
 import { Effect, Layer } from "effect"
 import { PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
@@ -8,23 +8,26 @@ import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
 import { Client, types } from "pg"
+import { readText } from "../../../scripts/portable.mjs"
 import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
 import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 import { startServer } from "../../backend/postgres/throwawayServer.ts"
 import * as Dump from "./dump.ts"
-import { fileOf, readDumps } from "./fixtures.ts"
+import { fileOf, FIXTURES, readDumps } from "./fixtures.ts"
 import { dumpTenants } from "./foundationDb.ts"
-import { findRelease, hasHistory, NO_HISTORY, packageVersion } from "./releases.ts"
 import { clearManyRows, crashedRows, load, runningRows } from "./rows.ts"
 import { describeRoutines, inserts, postgresSchema, ROUTINES_FILE, SCHEMA, sqliteSchema, withSqlite } from "./sql.ts"
 import { SUMMARY, vectors } from "./vectors.ts"
+
+const label = process.argv[2]
+const fixture = label === undefined ? String(FORMAT_VERSION) : `${FORMAT_VERSION}-${label}`
 
 const sqlite = Effect.gen(function*() {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "format-"))
   yield* Effect.addFinalizer(() => Effect.sync(() => fs.rmSync(folder, { recursive: true })))
   const filename = path.join(folder, "store.db")
   yield* Effect.provide(
-    Effect.andThen(load(readDumps()), clearManyRows),
+    Effect.andThen(load(readDumps(fixture)), clearManyRows),
     yield* Layer.build(SqliteBackend.layer({ filename }))
   )
   return withSqlite(filename, (db) => {
@@ -58,7 +61,7 @@ const postgres = Effect.gen(function*() {
     yield* PostgresBackend.transactWith(client, Transaction.add(["hot"], 1))
   }).pipe(Effect.provide(Tenant.layer(["postgres"])))
   yield* Effect.provide(
-    Effect.andThen(load(readDumps()), hotKeysAndPendingCommit),
+    Effect.andThen(load(readDumps(fixture)), hotKeysAndPendingCommit),
     PostgresBackend.layer({ url, schema: SCHEMA })
   )
   yield* run(`COMMIT; SET search_path = ${SCHEMA}`)
@@ -78,7 +81,7 @@ const FILES: Record<string, Effect.Effect<string, unknown>> = {
   "running.txt": Effect.map(runningRows, Dump.format),
   "crashed.txt": Effect.map(crashedRows, Dump.format),
   "sqlite.sql": Effect.scoped(sqlite),
-  "foundationdb.txt": Effect.suspend(() => dumpTenants(readDumps())),
+  "foundationdb.txt": Effect.suspend(() => dumpTenants(readDumps(fixture))),
   "postgresSchema.sql": Effect.sync(postgresSchema),
   "postgresSummary.txt": Effect.sync(() => new SummaryCodec("store").encode(SUMMARY)),
   "postgresRows.sql": Effect.scoped(postgres)
@@ -89,17 +92,29 @@ const refuse = (reason: string): never => {
   process.exit(1)
 }
 
-if (process.argv[2] !== "routines") {
-  if (!hasHistory()) refuse(`This command ${NO_HISTORY}.`)
-  const tag = findRelease(FORMAT_VERSION)
-  if (tag !== undefined) {
+const recordRoutines = (): void => {
+  const [recorded, current] = [JSON.parse(readText(ROUTINES_FILE)), describeRoutines()]
+  if (current.revision <= recorded.revision && current.digest !== recorded.digest) {
     refuse(
-      `Users have stores of format ${FORMAT_VERSION} since ${tag}. Undo your change of it, or raise FORMAT_VERSION.`
+      `Users have revision ${recorded.revision} of the routines. Set ROUTINES_REVISION to ${recorded.revision + 1}.`
     )
   }
-  fs.mkdirSync(fileOf(""), { recursive: true })
+  fs.writeFileSync(ROUTINES_FILE, `${JSON.stringify(current, null, 2)}\n`)
+}
+
+const addFixture = async (): Promise<void> => {
+  if (!/^[a-z0-9-]+$/.test(fixture)) refuse("A label has only lowercase letters, digits and hyphens.")
+  if (FIXTURES.includes(fixture)) {
+    refuse(
+      `The fixture ${fixture} exists, and users have such stores. To save an addition to the format beside it, give the ` +
+        "new fixture a label: npm run fixtures -- LABEL"
+    )
+  }
+  fs.mkdirSync(fileOf("", fixture))
   for (const [name, contents] of Object.entries(FILES)) {
-    fs.writeFileSync(fileOf(name), await Effect.runPromise(contents))
+    fs.writeFileSync(fileOf(name, fixture), await Effect.runPromise(contents))
   }
 }
-fs.writeFileSync(ROUTINES_FILE, `${JSON.stringify({ version: packageVersion(), ...describeRoutines() }, null, 2)}\n`)
+
+if (label === "routines") recordRoutines()
+else await addFixture()
