@@ -5,6 +5,7 @@ import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
+import { scopedProxy } from "./proxy.ts"
 import { freshSchema, ownServer, run, session, untilRows } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
 
@@ -29,6 +30,57 @@ describe("PostgresBackend under connection loss", () => {
       400,
       Array.from({ length: 2 }, () => Effect.andThen(Effect.promise(server.kill), Effect.promise(server.start)))
     ), 120_000)
+})
+
+/** Overwrites a response with an error of the same length, in the words of a server with German messages. */
+const overwriteWithPanic = (response: Buffer, code: string): void => {
+  response.fill(" ").write(`E....SPANIK\0C${code}\0M`)
+  response.writeInt32BE(response.length - 1, 1)
+  response.write("\0\0", response.length - 2)
+}
+
+describe("PostgresBackend with translated messages", () => {
+  it.live.each(["53100", "58030", "40001", "42P01"])(
+    "a commit takes effect once if the server has kept it, reports the error %s and closes the connection",
+    (code) =>
+      Effect.gen(function*() {
+        const proxy = yield* scopedProxy(server)
+        const schema = freshSchema()
+        let phase: "calm" | "armed" | "crashed" = "calm"
+        proxy.onConnection((connection) => {
+          let isCommitting = false
+          connection.onData("requests", (chunk) =>
+            void (isCommitting = chunk.includes("deposit") && chunk.includes("commit")))
+          connection.onData("responses", (chunk) => {
+            if (phase !== "armed" || !isCommitting) {
+              return
+            }
+            phase = "crashed"
+            overwriteWithPanic(chunk, code)
+            setImmediate(connection.drop)
+          })
+        })
+        const deposit = Tenant.transact(Effect.gen(function*() {
+          const balance = ((yield* Transaction.get(["deposit"]))?.[0] ?? 0) + 1
+          yield* Transaction.set(["deposit"], Uint8Array.of(balance))
+          return balance
+        }))
+        const balances = yield* Effect.all([
+          deposit,
+          Effect.andThen(
+            Effect.sync(() =>
+              phase = "armed"
+            ),
+            deposit
+          ),
+          deposit
+        ])
+          .pipe(
+            Effect.provide(Layer.provide(Tenant.layer(["bank"]), PostgresBackend.layer({ url: proxy.url, schema })))
+          )
+        assert.deepStrictEqual([phase, balances], ["crashed", [1, 2, 3]])
+      })
+  )
 })
 
 describe("PostgresBackend with idle_session_timeout", () => {

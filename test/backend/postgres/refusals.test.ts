@@ -1,6 +1,11 @@
 /** Managed services refuse connections in words of their own, which are taken from their source, manuals and bug reports. */
 import { assert, describe, it } from "@effect/vitest"
-import { isTooManyConnections, isWrongPassword, toBackendError } from "../../../src/internal/backend/postgres/errors.ts"
+import {
+  endedAfter,
+  isTooManyConnections,
+  isWrongPassword,
+  toBackendError
+} from "../../../src/internal/backend/postgres/errors.ts"
 
 /** `refusal` is a SQLSTATE, a space and a message. */
 const toCause = (refusal: string) =>
@@ -88,7 +93,7 @@ describe("the refusals of RDS, Heroku, Neon and Supabase", () => {
       assert.strictEqual(reason._tag, tag, refusal)
       assert.include(hint, advice, refusal)
       assert.notInclude(hint, "pg_hba.conf", refusal)
-      assert.strictEqual(toBackendError(cause, "commit").reason._tag, "CommitUnknown", refusal)
+      assert.strictEqual(toBackendError(endedAfter(cause), "commit").reason._tag, "CommitUnknown", refusal)
     }
   })
 
@@ -105,4 +110,11 @@ describe("the refusals of RDS, Heroku, Neon and Supabase", () => {
     assert.match(describeFailure("2001:db8::1:5432 - Local (:::0)"), /Unavailable.*IPv4/)
     assert.notInclude(describeFailure("10.0.0.1:5432 - Local (0.0.0.0:0)"), "IPv4")
   })
+})
+
+it("a refusal of PostgreSQL itself is recognized in another language", () => {
+  const german = (refusal: string, routine: string) => Object.assign(toCause(refusal), { routine })
+  assert.isTrue(isWrongPassword(german("28000 PAM-Authentifizierung für Benutzer »app« fehlgeschlagen", "auth_failed")))
+  const refused = toBackendError(german("42501 keine Berechtigung für Datenbank »shop«", "CheckMyDatabase"), "connect")
+  assert.include(refused.message, "the role needs CONNECT")
 })

@@ -6,8 +6,10 @@
  * without a restart, a failover or a restore, and each query of a transaction names the one in which it began.
  *
  * 1. A statement error means that the commit was rolled back, unless it can also occur just after the procedure
- *    `commit` has ended its transaction. Such an error, a lost connection and a FATAL error all map to `CommitUnknown`.
+ *    `commit` has ended its transaction. Such an error maps to `CommitUnknown`, and so does every error that the
+ *    connection has not survived.
  * 2. An unrecognised error maps to `Unavailable`. Retrying it is safe, and the retry time limit bounds the retries.
+ * 3. PostgreSQL translates the text and the severity of its errors under `lc_messages`, so neither decides a reason.
  */
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
@@ -23,24 +25,27 @@ export class ConnectionLost extends Error {
   override readonly name = "ConnectionLost"
 }
 
+/** The connection ended after an error of the server, whose message and fields this error repeats. */
+export const endedAfter = (error: Error): ConnectionLost => {
+  const { code, routine, severity } = error as Error & Partial<Record<"code" | "routine" | "severity", string>>
+  return Object.assign(new ConnectionLost(error.message, { cause: error }), { code, routine, severity })
+}
+
 interface ServerError {
   readonly code: string
-  readonly severity: string | undefined
 }
 
 export const toServerError = (cause: unknown): ServerError | undefined => {
   const { code, severity } = Object(cause) as { readonly code?: unknown; readonly severity?: unknown }
   const isSqlState = typeof code === "string" && /^[0-9A-Z]{5}$/.test(code)
-  return isSqlState && typeof severity === "string" ? { code, severity } : undefined
+  return isSqlState && typeof severity === "string" ? { code } : undefined
 }
 
 /** Returns whether the error leaves the connection unusable. */
 export const isConnectionLost = (cause: unknown): boolean => {
   const serverError = toServerError(cause)
-  if (serverError === undefined) return true
-  if (serverError.severity === "FATAL" || serverError.severity === "PANIC") return true
-  // The severity is translated under `lc_messages`, so the codes that end a session are listed too: an operator's action
-  // (57P01 to 57P05), a connection exception (class 08), and a timeout of the transaction.
+  if (serverError === undefined || cause instanceof ConnectionLost) return true
+  // An operator's action (57P01 to 57P05), a connection exception (class 08), and a timeout of the transaction.
   return /^(?:57P|08|25P0[34])/.test(serverError.code)
 }
 
@@ -95,7 +100,7 @@ const CHECK_CERTIFICATE =
 const USE_TLS = "the server refuses this connection without TLS. Add sslmode=verify-full to the URL, or set " +
   "PGSSLMODE=verify-full"
 
-const WRONG_PASSWORD = /^28P01 |^(?:28000|08P01|XX000) .*authentication failed/
+const WRONG_PASSWORD = /^28P01 |^(?:28000|08P01|XX000) .*(?:authentication failed|\(auth_failed\)$)/
 
 const TOO_MANY_CONNECTIONS =
   /^53300 |^(?:08P01|XX000) .*(?:(?:no more|too many) connections|connections exceeded|max client.* reached)/i
@@ -105,7 +110,8 @@ type Refusals = ReadonlyArray<readonly [pattern: RegExp, hint: string]>
 /**
  * The errors of a connection attempt that only another configuration resolves, with their hints. Each pattern is matched
  * against the error's code and message, because `pg` gives its own errors no code, and a proxy uses one code for most of its
- * errors: 08P01 in PgBouncer, XX000 in Supabase's pooler, and XX000 or 28000 in Neon.
+ * errors: 08P01 in PgBouncer, XX000 in Supabase's pooler, and XX000 or 28000 in Neon. PostgreSQL's own errors end with the
+ * name of the function that raised them, in parentheses, which is not translated.
  */
 const CONFIGURATION_ERRORS: Refusals = [
   [
@@ -138,7 +144,10 @@ const CONFIGURATION_ERRORS: Refusals = [
     "check the parameter options (or PGOPTIONS)"
   ],
   [/^55000 /, "the database does not accept connections. Allow them or choose another database"],
-  [/^42501 permission denied for database/, "the role needs CONNECT on the database, and CREATE to create the store"]
+  [
+    /^42501 (?:permission denied for database|.*\(CheckMyDatabase\)$)/,
+    "the role needs CONNECT on the database, and CREATE to create the store"
+  ]
 ]
 
 /** The errors of a connection attempt that can end while the configuration stays the same, whatever their code. */
@@ -157,8 +166,10 @@ const TEMPORARY_ERRORS: Refusals = [
   [/^ENETUNREACH .* \w+:\w*:/, "this network does not reach the IPv6 address. Use a host with IPv4, such as a pooler"]
 ]
 
-const codeAndMessage = (cause: unknown): string =>
-  `${String((Object(cause) as { readonly code?: unknown }).code)} ${formatThrownMessage(cause)}`
+const codeAndMessage = (cause: unknown): string => {
+  const { code, routine } = Object(cause) as { readonly code?: unknown; readonly routine?: unknown }
+  return `${String(code)} ${formatThrownMessage(cause)}${typeof routine === "string" ? ` (${routine})` : ""}`
+}
 
 /** Returns the reason and the hint for a known error of a connection attempt. */
 const diagnoseRefusal = (cause: unknown) => {
@@ -215,6 +226,7 @@ export const tryRead = <A>(run: () => Promise<A>): Effect.Effect<A, BackendError
  * check finds the cause.
  */
 export const toAttemptError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError => {
+  if (cause instanceof ConnectionLost) return toBackendError(cause, operation)
   if (isMissingObject(cause)) {
     return unavailable(
       `a part of the store is missing: ${formatThrownMessage(cause)}. Restore the store, or wait for its restore`,

@@ -17,10 +17,12 @@
  *    for the same text in every session. If a prepared statement is gone, it has not run. The query is then sent again,
  *    and the connection prepares no more statements.
  * 7. No statement resolves a name through the session's `search_path` (`sql/searchPath.ts`).
+ * 8. An error counts as a statement error only once the server is ready for the next query. A server that crashes while
+ *    it syncs a commit also reports an error, and may keep that commit. Its severity is no guide, because it is translated.
  */
 import { createHash } from "node:crypto"
 import { runClean } from "../../../base/platform/asyncContext.ts"
-import { ConnectionLost, isConnectionLost, isWrongServer } from "../errors.ts"
+import { ConnectionLost, endedAfter, isConnectionLost, isWrongServer } from "../errors.ts"
 import type { Parameter } from "../sql/parameters.ts"
 import { PIN_PATH_QUERY } from "../sql/searchPath.ts"
 import type { PgCallback, PgClient, PgNotification, PgProtocol, PgSubmittable } from "./pgModule.ts"
@@ -249,9 +251,17 @@ export class Connection {
       const onRow = (row: Row) => {
         if (!this.isLost) rows.push(row)
       }
-      const onDone: PgCallback = (error) => {
-        this.#pendingRejects.delete(reject)
+      let serverError: Error | undefined
+      const onLoss = (loss: Error) => reject(serverError === undefined ? loss : endedAfter(serverError))
+      const onResponse: PgCallback = (error) => {
         this.responseCount++
+        if (!error || isConnectionLost(error)) return onDone(error)
+        serverError = error
+        // This listener runs before that of `pg`, which would send the next query to what may be the wrong server.
+        this.#client.connection.prependOnceListener("readyForQuery", () => onDone(error))
+      }
+      const onDone: PgCallback = (error) => {
+        this.#pendingRejects.delete(onLoss)
         if (!error) return resolve(rows)
         if (isConnectionLost(error) || isWrongServer(error)) this.destroy(error)
         if (prepared === undefined || rows.length > 0 || !isStatementGone(error)) return reject(error)
@@ -260,8 +270,8 @@ export class Connection {
         this.needsRollback = all[0] === ROLLBACK || all[0]!.text.startsWith("BEGIN")
         resolve(this.execute(statements, rows))
       }
-      runClean(() => this.#client.query(new PipelinedQuery(all, prepared, onRow, onDone)))
-      this.#pendingRejects.add(reject)
+      runClean(() => this.#client.query(new PipelinedQuery(all, prepared, onRow, onResponse)))
+      this.#pendingRejects.add(onLoss)
       if (this.#pendingRejects.size === 1) this.restartTimeout(this.timeoutSeconds)
     })
   }
