@@ -6,6 +6,8 @@
  *
  * Requirements:
  *
+ * - The runtime must include SQLite 3.51.3 or later, because earlier versions can lose commits. On those, the layer logs a
+ *   warning.
  * - The file must be on a local disk, not on a network file system, and its directory must exist.
  * - Within the process, only Node's built-in SQLite may open the file, even to copy it. Closing any other descriptor of
  *   the file releases the process's locks.
@@ -38,6 +40,7 @@ import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
 import { checkLocal } from "./internal/backend/sqlite/openChecks.ts"
 import { fileId, type OpenDatabase, openDatabases, realPath } from "./internal/backend/sqlite/openDatabases.ts"
 import { sleepRealTime, SqliteStore } from "./internal/backend/sqlite/store.ts"
+import { warnOfOldSqlite } from "./internal/backend/sqlite/versionWarning.ts"
 import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 
@@ -184,6 +187,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
         return yield* backendError("InvalidArgument", message)
       }
       const database = yield* acquire(filename)
+      yield* warnOfOldSqlite
       const { notifier, store } = database.store
       return yield* makeBackend(store, { name: "sqlite", notifier, timeline: store.timeline })
     })

@@ -3,14 +3,13 @@
  * Entry point of the `effect-dgen` CLI. It checks the version of Node.js before it imports anything of the library,
  * because an older version fails with a stack trace while it loads the modules.
  */
-import * as fs from "node:fs"
 
-const { engines } = JSON.parse(fs.readFileSync(new URL("../../../../package.json", import.meta.url), "utf8"))
-const required: string = engines.node.replace(">=", "")
+/** The oldest Node.js that loads the modules. It is below the supported versions, whose limits concern only SQLite. */
+const OLDEST_NODE = "22.19"
 
-if (process.versions.node.localeCompare(required, "en", { numeric: true }) < 0) {
+if (process.versions.node.localeCompare(OLDEST_NODE, "en", { numeric: true }) < 0) {
   process.stderr.write(
-    `effect-dgen needs Node.js ${required} or newer, but this is Node.js ${process.versions.node}.\n`
+    `effect-dgen cannot run on Node.js ${process.versions.node}. Install the newest Node.js 22, 24 or 26.\n`
   )
   process.exitCode = 1
 } else {
