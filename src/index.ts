@@ -412,7 +412,7 @@ export * as Transaction from "./Transaction.ts"
  * `Math.round(-0.2)` returns, is the integer 0. Only a `Double` or a `Float` keeps the sign of zero.
  *
  * All integers sort before all doubles, so `[2]` sorts before `[0.5]`. To sort integers and fractions numerically, wrap
- * all of them in `Double`.
+ * all of them in `Double`. The keys of a secondary index need no wrapper, because `find` compares their numbers by value.
  *
  * @since 0.1.0
  */

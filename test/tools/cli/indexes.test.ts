@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
+import { setKeys } from "../../server/features/indexes/products.ts"
 import { Current, Unindexed } from "../../server/features/indexes/users.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
@@ -52,6 +53,29 @@ it.live("the CLI finds the servers of a key, and explains an empty result", () =
     assert.match(notes, /No key begins with these elements.*7 is a number/)
     for (const key of ["", `["ada`]) {
       assert.deepInclude(yield* Effect.flip(find("email", "1", key)), { _tag: "InvalidOption", option: "key" })
+    }
+  }).pipe(inStore(filename))
+})
+
+it.live("the CLI finds a key with a fraction, and a negative, large or infinite one", () => {
+  const filename = path.join(temporaryFolder(), "indexes.db")
+  const keys = [[4.5], [-1.5], [2 ** 60], [2n ** 60n + 1n], [Infinity], ["books", 1e21, "new"]]
+  const owners = {
+    "4.5": 0,
+    "[4.50]": 0,
+    "-1.5": 1,
+    [String(2 ** 60)]: 2,
+    [String(2n ** 60n)]: 2,
+    [String(2n ** 60n + 1n)]: 3,
+    "double(Infinity)": 4,
+    [`["books",1e21]`]: 5,
+    [`["books",${10n ** 21n}]`]: 5
+  }
+  return Effect.gen(function*() {
+    yield* Effect.forEach(keys, (key, id) => setKeys(id, [key]))
+    for (const [key, id] of Object.entries(owners)) {
+      const found = yield* cli("indexes", "find", "Product", "keys", "1", key, "--store", `sqlite:${filename}`)
+      assert.strictEqual(found, `TUID\n[${id}]\n`, key)
     }
   }).pipe(inStore(filename))
 })

@@ -185,6 +185,10 @@ export interface IndexOperations<State, IndexName extends string, Tuid> {
    * the current transaction, and the transaction conflicts with any change to that page. Like `list`, it leaves out a tuid
    * that the `tuid` schema rejects.
    *
+   * The first 32 numbers of a key are compared by value, and `NaN` follows `Infinity`. A `Tuple.Double`, a `Tuple.Float`
+   * or a bigint above `Number.MAX_SAFE_INTEGER` can be another key than the `number` of the same value, as it is for
+   * `unique`. `prefix` then selects only the type that you pass.
+   *
    * While the index does not cover every server, the query computes the keys of the others. It fails with
    * `IndexNotReady` if that is impossible, and with `InvalidOption` for a cursor that this query did not return. An unknown
    * index or any other invalid option is a defect. `DgenServer.index` has an example.

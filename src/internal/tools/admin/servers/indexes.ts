@@ -224,6 +224,19 @@ const indexKey = Input.asPrivate(Input.fromValidator<Tuple.Tuple>(
 const MAX_LONGER_ENTRIES = 10_000
 
 /**
+ * Replaces each bigint that has the digits of a large `number` by that number. The store keeps the two apart, but the
+ * digits that an operator has typed are always parsed as a bigint.
+ */
+const withLargeNumbers = (key: Tuple.Tuple): Tuple.Tuple =>
+  key.map((element) => {
+    if (Array.isArray(element)) return withLargeNumbers(element)
+    if (typeof element !== "bigint") return element
+    const number = Number(element)
+    const isSame = String(number) === String(element) || (Number.isFinite(number) && BigInt(number) === element)
+    return isSame ? number : element
+  })
+
+/**
  * The elements that the operator has not given can be secret. The order of the entries would rank the servers by them,
  * and the table's own cursors would contain them. So a page has each server once, in tuid order, and its cursor is a tuid.
  */
@@ -237,14 +250,22 @@ const findServers = Effect.fnUntraced(function*(
   const { reason } = yield* readPending(tx, definition, id, 1, "snapshot")
   if (reason !== undefined) return yield* new IndexNotReady({ server: definition, index, version, reason })
   const entries = Storage.IndexEntries.in(tx.prefix, [definition, id])
-  const exactRange = entries.bounds({ within: [key] })
-  const longerRange = { begin: exactRange.end, end: Ranges.nestedSubtree(key, entries.prefix).end }
-  const [exact, longer] = yield* allReads([
-    // The entries of one key are already in tuid order, so one page of them is enough.
-    entries.range(tx, { ...Cursor.narrow(exactRange, entries.pack([key]), cursor), limit: limit + 1 }),
-    // Without any element, the lookup would tell which servers have a secret at all.
-    key.length === 0 ? Effect.succeed([]) : entries.range(tx, { ...longerRange, limit: MAX_LONGER_ENTRIES + 1 })
-  ])
+  const readMatches = (key: Tuple.Tuple) => {
+    const exactRange = entries.bounds({ within: [key] })
+    const longerRange = { begin: exactRange.end, end: Ranges.nestedSubtree(key, entries.prefix).end }
+    return allReads([
+      // The entries of one key are already in tuid order, so one page of them is enough.
+      Effect.map(
+        entries.range(tx, { ...Cursor.narrow(exactRange, entries.pack([key]), cursor), limit: limit + 1 }),
+        (rows) => rows.map((row) => [Cursor.encode(row.rawKey, entries.pack([key])), row.key?.[1]] as const)
+      ),
+      // Without any element, the lookup would tell which servers have a secret at all.
+      key.length === 0 ? Effect.succeed([]) : entries.range(tx, { ...longerRange, limit: MAX_LONGER_ENTRIES + 1 })
+    ])
+  }
+  const otherKey = withLargeNumbers(key)
+  const matches = yield* allReads((Tuple.compare(key, otherKey) === 0 ? [key] : [key, otherKey]).map(readMatches))
+  const longer = matches.flatMap(([, longer]) => longer)
   if (longer.length > MAX_LONGER_ENTRIES) {
     return yield* refusedByTarget(
       "key",
@@ -253,7 +274,7 @@ const findServers = Effect.fnUntraced(function*(
   }
   // A damaged entry has no tuid. It keeps its place in the page, so that the list continues after it.
   const tuidsByCursor = new Map([
-    ...exact.map((row) => [Cursor.encode(row.rawKey, entries.pack([key])), row.key?.[1]] as const),
+    ...matches.flatMap(([exact]) => exact),
     ...longer.filter(Table.isIntact).map(({ key: [, tuid] }) => [Bytes.toHex(Tuple.pack([tuid])), tuid] as const)
   ])
   const cursors = [...tuidsByCursor.keys()].filter((other) => other >= cursor).toSorted()
@@ -283,7 +304,7 @@ export const indexOperations = {
     arguments: [...INDEX, ["key", indexKey]],
     limit: { default: 100, max: 1_000 },
     run: findServers,
-    emptyNote: `No key begins with these elements. 7 is a number, and '"7"' a string.`,
+    emptyNote: `No key begins with these elements. 7 is a number, and '"7"' a string. Write 4.50 as 4.5.`,
     columns: ({ tuid }) => ({ TUID: tuid })
   }),
   problems: Operation.list("indexes.problems", {

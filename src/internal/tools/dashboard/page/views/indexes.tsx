@@ -147,7 +147,7 @@ const Matches = ({ query }: { readonly query: Query }) => {
           <Table
             label="Matching servers"
             empty={cursor === undefined
-              ? `No key begins with these elements. 7 is a number, and "7" a string.`
+              ? `No key begins with these elements. 7 is a number, and "7" a string. Write 4.50 as 4.5.`
               : "None on this page."}
             columns={[{ title: "Server" }]}
             rows={items.map(({ tuid }) => ({
