@@ -66,7 +66,7 @@ const comparePlaces = (a: Places, b: Places): number =>
 const FIRST_OF_ROW = ROWS.flatMap((row, i) => row.map(() => ROWS.slice(0, i).flat().length))
 
 /** The last element of a bound stands for all elements with its value. */
-const toBound = (places: Places): Places => places.with(-1, FIRST_OF_ROW[places.at(-1)!]!)
+const toBound = (places: Places): Places => [...places.slice(0, -1), FIRST_OF_ROW[places.at(-1)!]!]
 
 const findKeys = (options: FindOptions) =>
   Effect.map(Stream.runCollect(Product.findAll("keys", options)), (items) => items.map(({ key }) => key))
