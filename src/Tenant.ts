@@ -28,12 +28,14 @@ import { checkPath, failInvalid } from "./internal/store/tenant/path.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant } from "./internal/store/tenant/service.ts"
 import { makeTenantMap, type TenantMap } from "./internal/store/tenant/tenantMap.ts"
+import { transactGuarded } from "./internal/store/transaction/bodyGuard.ts"
 import { guardOperation, OperationGuard } from "./internal/store/transaction/operationGuard.ts"
 import { runTransaction, transactIn } from "./internal/store/transaction/retries/retryLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 
 export { Tenant } from "./internal/store/tenant/service.ts"
 export { type TenantMap, TenantNotFound } from "./internal/store/tenant/tenantMap.ts"
+export { SideEffectRefused } from "./internal/store/transaction/bodyGuard.ts"
 
 /**
  * Provides the tenant at `path`, and creates it if it does not exist. The path consists of one or more non-empty
@@ -133,12 +135,15 @@ export const makeMap: <A, E, R>(
 /**
  * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.
  *
- * The effect is retried after a conflict, so it can run many times, and only the last attempt takes effect. Keep side
- * effects out of it: unlike in a handler, a promise is not refused, and starts again in every attempt.
+ * The effect is retried after a conflict, so it can run many times, and only the last attempt takes effect. It may
+ * sleep, fork and use timeouts, but must have no side effect.
  *
  * If the transaction does not succeed:
  *
  * - **The effect fails.** `transact` fails with its error, and writes nothing.
+ * - **The effect uses a promise, a callback, a client or another transaction.** That side effect never starts. `transact`
+ *   dies with `SideEffectRefused` and writes nothing, even if the effect catches that defect. A workflow's `executionId`
+ *   and `DurableDeferred.tokenFromPayload` are promises, so compute them before the transaction.
  * - **The store fails.** `transact` fails with `BackendError`.
  * - **The process is overloaded.** The transaction waits, and newer ones can overtake it. If too many wait, it fails
  *   with the reason `TooManyRequests`, and has had no effect.
@@ -187,7 +192,10 @@ export const transact = <A, E>(
       return failInvalid(`Tenant.transact: a transaction must be an Effect, not ${formatArgument(effect)}`)
     }
     return fiber.getRef(OperationGuard)?.("Tenant.transact", transact(effect)) ??
-      transactIn(fiber, tenant, effect, { runsUserCode: true, hasFixedSize: true, isRequest: true })
+      transactGuarded(
+        effect,
+        (body) => transactIn(fiber, tenant, body, { runsUserCode: true, hasFixedSize: true, isRequest: true })
+      )
   })
 
 /**

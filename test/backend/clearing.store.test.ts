@@ -5,6 +5,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { inOwnRuntime } from "../support/ownRuntime.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 
 const ROWS = 1_500
@@ -126,11 +127,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* fill()
         const context = yield* Effect.context<Tenant.Tenant>()
-        const clearAll = () => Effect.runPromiseWith(context)(Tenant.transact(Transaction.clearRange(["row"])))
+        const clearAll = inOwnRuntime(Tenant.transact(Transaction.clearRange(["row"])), context)
         let attempts = 0
         const found = yield* Tenant.transact(Effect.gen(function*() {
           const row = yield* Transaction.get(rowKey(1))
-          if (attempts++ === 0) yield* Effect.promise(clearAll)
+          if (attempts++ === 0) yield* clearAll
           const rest = yield* readRowNumbers()
           assert.strictEqual(rest.length, row === undefined ? 0 : ROWS)
           yield* Transaction.set(["seen"], value(rest.length))

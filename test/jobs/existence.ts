@@ -2,6 +2,7 @@
 import { Effect, Schedule, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { inOwnRuntime } from "../support/ownRuntime.ts"
 import { acceptNow } from "./support.ts"
 
 const { transact } = Tenant
@@ -65,7 +66,7 @@ export const overtaken = <A, E, E2>(
   meanwhile: Effect.Effect<unknown, E2, Tenant.Tenant>
 ) =>
   Effect.gen(function*() {
-    const run = Effect.runPromiseWith(yield* Effect.context<Tenant.Tenant>())
+    const rival = inOwnRuntime(Effect.orDie(meanwhile), yield* Effect.context<Tenant.Tenant>())
     let attempts = 0
     // A wrong prediction would cost an attempt too.
     const unpredicted = withAttempt((tx) => {
@@ -75,7 +76,7 @@ export const overtaken = <A, E, E2>(
     const result = yield* transact(Effect.tap(unpredicted, () =>
       Effect.andThen(
         Transaction.set(["order"], new Uint8Array()),
-        ++attempts === 1 ? Effect.promise(() => run(meanwhile)) : Effect.void
+        ++attempts === 1 ? rival : Effect.void
       )))
     return { attempts, result }
   })

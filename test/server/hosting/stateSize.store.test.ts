@@ -6,6 +6,7 @@ import { hash } from "node:crypto"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import type { StateOptions } from "../../../src/internal/tools/admin/servers/state.ts"
+import { inOwnRuntime } from "../../support/ownRuntime.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { startConsumer } from "../startConsumer.ts"
 
@@ -238,7 +239,7 @@ storeSuite((name, backend) => {
             attempt = yield* CurrentAttempt
             const length = yield* next.callTx("Drop", undefined, { tuid })
             if (attempt.attemptNumber > 2) return length
-            if (isChanged) yield* Effect.promise(() => Effect.runPromise(addOne))
+            if (isChanged) yield* inOwnRuntime(Effect.orDie(addOne))
             return expire()
           })))
           assert.deepStrictEqual([count, migrations], isChanged ? [11_001, 2] : [11_000, 1])

@@ -21,7 +21,9 @@ import * as Internals from "./effectInternals.ts"
 const SUPPORTED_EFFECT = "~4.2.3"
 
 const runGuarded = (effect: Effect.Effect<unknown>) =>
-  Effect.runForkWith(Context.make(Tracer.Tracer, withAsyncGuard(Internals.defaultTracer, () => "refused")))(effect)
+  Effect.runForkWith(Context.make(Tracer.Tracer, withAsyncGuard(Internals.defaultTracer, () => Exit.die("refused"))))(
+    effect
+  )
 
 const refusesPromises = (): boolean => {
   let hasStarted = false

@@ -118,7 +118,7 @@ export class WorkScheduler {
       const node = this.#waiters.append({ workClass, sinceMillis: this.now(), resume })
       this.#schedule()
       return Effect.sync(() => this.#waiters.remove(node))
-    })
+    }, { blockedOn: this })
   }
 
   /** Returns whether new work must wait for `next`. */
@@ -270,6 +270,11 @@ export const getScheduler = (clock: Clock.Clock): WorkScheduler | undefined => {
 /** Gives a simulated process its own scheduler. */
 export const addEventLoop = (eventLoop: EventLoop): void => {
   schedulers.set(eventLoop.clock, new WorkScheduler(eventLoop))
+}
+
+/** Declares that `wrapper` tells the time of `clock`, and so belongs to the same process. */
+export const shareScheduler = (clock: Clock.Clock, wrapper: Clock.Clock): void => {
+  schedulers.set(wrapper, getScheduler(clock))
 }
 
 /** Returns whether only a test advances the clock, so that even a short sleep may never end. */

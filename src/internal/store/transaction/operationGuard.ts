@@ -1,7 +1,8 @@
 /**
  * Refuses the library's operations in code that runs more than once. Pure callbacks (handlers, `init` and the function
- * passed to `update`) run in every attempt of their transaction, and a workflow's function runs in every replay. The
- * operation is refused before it starts, on every store, whether or not that code awaits it.
+ * passed to `update`) and the body of `Tenant.transact` run in every attempt of their transaction, and a workflow's
+ * function runs in every replay. The operation is refused before it starts, on every store, whether or not that code
+ * awaits it.
  */
 import * as Effect from "effect/Effect"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
@@ -9,7 +10,7 @@ import { optionalReference } from "../../base/runtime/optionalReference.ts"
 /** Returns what runs in place of an operation. A guard that allows `effect` must run it in a context without the guard. */
 export type OperationGuard = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>) => Effect.Effect<A, E, R>
 
-/** Set while a pure callback or a workflow's function runs. Hot paths read it themselves, in place of `guardOperation`. */
+/** Set while code runs that can be repeated. Hot paths read it themselves, in place of `guardOperation`. */
 export const OperationGuard = optionalReference<OperationGuard>("transaction/OperationGuard")
 
 /** Passes an operation to the guard of the current fiber, or runs it if there is none. */

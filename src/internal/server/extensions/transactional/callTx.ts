@@ -40,6 +40,7 @@ import { telemetrySettings } from "../../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exclusiveSection } from "../../../store/transaction/attempt/exclusiveSection.ts"
+import { leaveBody } from "../../../store/transaction/bodyGuard.ts"
 import { abortBody, SPLIT_ADVICE } from "../../../store/transaction/failures.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { type CheckedMessage, checkMessage, identifyMessage, roundTripPayload } from "../../core/client/enqueue.ts"
@@ -148,7 +149,7 @@ const runCall = (
   const caller = Context.get(callerContext, CurrentInvoker)
   const cycle = caller && findCycle(caller, { definition, keys }, "callTx", call.message.tag)
   if (cycle !== undefined) return Effect.die(cycle)
-  const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
+  const context = caller === undefined ? leaveBody(callerContext) : leaveSandbox(tx, caller, callerContext)
   const states = AttemptStates.of(tx)
   if (states.callees.add(keys.prefixString).size > MAX_CALLEES) return failTooManyCallees(tx, definition)
   const server = make({

@@ -53,7 +53,7 @@ import {
 const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
 /**
- * Runs `body` as one transaction. It is refused in a pure callback and in a workflow's function (`operationGuard.ts`).
+ * Runs `body` as one transaction. It is refused in code that can be repeated (`operationGuard.ts`).
  */
 export const transact = <A, E>(
   target: TransactionTarget,

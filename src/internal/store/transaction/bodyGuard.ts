@@ -1,0 +1,168 @@
+/**
+ * Refuses side effects in the body of `Tenant.transact`. That body runs again after a conflict, so a promise or a
+ * client's call in it would take effect once in each attempt. Unlike a handler, the body may sleep, and may wait for
+ * other fibers.
+ *
+ * Owner: the transaction. Each run of the body has its own `BodyGuard`.
+ *
+ * 1. A side effect is refused before it starts. The first refusal is the result of the body, whichever fiber it hits and
+ *    whoever catches it, so nothing is committed.
+ * 2. A fiber that the body has just forked starts before the body ends. Otherwise its promise would be refused only on
+ *    stores whose reads give it the time to start.
+ * 3. Nothing is refused after the body has ended. A fiber that outlives the body waits with its side effect until the
+ *    transaction has ended. It continues if its run has committed, and is otherwise interrupted, so it acts at most once.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import { memoize } from "effect/Function"
+import * as Schema from "effect/Schema"
+import * as Tracer from "effect/Tracer"
+import { withAsyncGuard, withoutAsyncGuard } from "../../base/runtime/asyncGuard.ts"
+import { shareScheduler } from "../../base/scheduling/scheduler.ts"
+import { logError } from "../../base/telemetry/logging.ts"
+import type { Attempt } from "./attempt/attempt.ts"
+import { OperationGuard } from "./operationGuard.ts"
+import { CurrentAttempt, type Transaction } from "./service.ts"
+
+/**
+ * The defect of an effect that you pass to `Tenant.transact`, if it uses a promise, a callback, or an `operation` that
+ * takes effect outside the transaction, such as a client's `call`. That side effect has not started, and the
+ * transaction has written nothing, even if the effect has caught the defect.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class SideEffectRefused extends Schema.TaggedError<SideEffectRefused>("effect-dgen/Tenant/SideEffectRefused")(
+  "SideEffectRefused",
+  { operation: Schema.optionalKey(Schema.String) }
+) {
+  override get message(): string {
+    const consequence = "was refused, because the transaction runs again after a conflict and would repeat it. " +
+      "Nothing was written. Run it before or after the transaction"
+    return this.operation === undefined
+      ? `Tenant.transact: a promise or a callback ${consequence}, or add a job for it. A workflow's executionId and ` +
+        "DurableDeferred.tokenFromPayload are promises too, so compute them before the transaction"
+      : `Tenant.transact: ${this.operation} ${consequence}, or use a transaction effect, such as castTx, callTx or stateTx`
+  }
+}
+
+const ORIGINAL_CLOCK = Symbol.for("effect-dgen/unguarded clock")
+
+interface BodyClock extends Clock.Clock {
+  readonly [ORIGINAL_CLOCK]?: Clock.Clock
+}
+
+/** Returns the context without the guard of a body. */
+export const leaveBody = <R>(context: Context.Context<R>): Context.Context<R> => {
+  if (Context.get(context, OperationGuard) === undefined) return context
+  const clock: BodyClock = Context.get(context, Clock.Clock)
+  return context.pipe(
+    Context.add(Tracer.Tracer, withoutAsyncGuard(Context.get(context, Tracer.Tracer))),
+    Context.add(Clock.Clock, clock[ORIGINAL_CLOCK] ?? clock),
+    Context.add(OperationGuard, undefined)
+  )
+}
+
+/** A sleep is a callback that the guard cannot tell from a request, so the body's clock sleeps outside the guard. */
+const bodyClockOf = memoize((clock: Clock.Clock): BodyClock => {
+  const bodyClock: BodyClock = {
+    currentTimeMillisUnsafe: () => clock.currentTimeMillisUnsafe(),
+    currentTimeNanosUnsafe: () => clock.currentTimeNanosUnsafe(),
+    monotonicTimeNanosUnsafe: () => clock.monotonicTimeNanosUnsafe(),
+    currentTimeMillis: Effect.suspend(() => clock.currentTimeMillis),
+    currentTimeNanos: Effect.suspend(() => clock.currentTimeNanos),
+    monotonicTimeNanos: Effect.suspend(() => clock.monotonicTimeNanos),
+    sleep: (duration) => Effect.updateContext(clock.sleep(duration), leaveBody<never>),
+    [ORIGINAL_CLOCK]: clock
+  }
+  shareScheduler(clock, bodyClock)
+  return bodyClock
+})
+
+/** What the runs of a body know about their transaction. */
+interface Outcome {
+  committedRun: BodyGuard | undefined
+  readonly ended: Deferred.Deferred<void>
+}
+
+class BodyGuard {
+  readonly #root: Fiber.Fiber<unknown, unknown>
+  readonly #outcome: Outcome
+  #refusal: SideEffectRefused | undefined
+  #hasEnded = false
+
+  constructor(root: Fiber.Fiber<unknown, unknown>, outcome: Outcome) {
+    this.#root = root
+    this.#outcome = outcome
+  }
+
+  run<A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> {
+    tx.onCommit.push(() => {
+      this.#outcome.committedRun = this
+    })
+    const guard: OperationGuard = (operation, effect) => this.#intercept(operation, effect)
+    const tracer = withAsyncGuard(
+      this.#root.getRef(Tracer.Tracer),
+      (wait) => this.#intercept(undefined, wait),
+      (fiber) => fiber.getRef(OperationGuard) === guard
+    )
+    const context = this.#root.context.pipe(
+      Context.add(Tracer.Tracer, tracer),
+      Context.add(Clock.Clock, bodyClockOf(this.#root.getRef(Clock.Clock))),
+      Context.add(OperationGuard, guard)
+    ) as Context.Context<Transaction>
+    return Effect.matchCauseEffect(Effect.setContext(body, context), {
+      onFailure: (cause) => this.#end(Exit.failCause(cause)),
+      onSuccess: (value) =>
+        tx.scheduler!.pending === 0
+          ? this.#end(Exit.succeed(value))
+          : Effect.flatMap(Effect.yieldNow, () => this.#end(Exit.succeed(value)))
+    })
+  }
+
+  #end<A, E>(exit: Exit.Exit<A, E>): Effect.Effect<A, E> {
+    this.#hasEnded = true
+    return this.#refusal === undefined ? exit : Exit.die(this.#refusal)
+  }
+
+  #intercept<A, E, R>(operation: string | undefined, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return Effect.withFiber((fiber) => {
+      if (this.#hasEnded) return this.#runIfCommitted(effect)
+      const isFirst = this.#refusal === undefined
+      this.#refusal ??= new SideEffectRefused(operation === undefined ? {} : { operation })
+      const die = Effect.die(this.#refusal)
+      // The body may be waiting for something that this fiber would have completed, and then never reports the refusal.
+      return isFirst && fiber !== this.#root
+        ? Effect.andThen(logError("a fiber that a transaction has forked was refused", this.#refusal), die)
+        : die
+    })
+  }
+
+  #runIfCommitted<A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return Effect.flatMap(
+      Deferred.await(this.#outcome.ended),
+      () =>
+        this.#outcome.committedRun === this
+          ? Effect.updateContext(effect, leaveBody<R>)
+          : Effect.interrupt
+    )
+  }
+}
+
+/** Passes `body`, with its guard, to `transact`, which must run it as one transaction. */
+export const transactGuarded = <A, E, E2>(
+  body: Effect.Effect<A, E, Transaction>,
+  transact: (body: Effect.Effect<A, E, Transaction>) => Effect.Effect<A, E2>
+): Effect.Effect<A, E2> => {
+  const outcome: Outcome = { committedRun: undefined, ended: Deferred.makeUnsafe() }
+  const guarded = Effect.withFiber((fiber) =>
+    new BodyGuard(fiber, outcome).run(body, Context.getUnsafe(fiber.context, CurrentAttempt))
+  )
+  return Effect.onExitPrimitive(transact(guarded), () => {
+    Deferred.doneUnsafe(outcome.ended, Exit.void)
+  })
+}
