@@ -789,8 +789,7 @@ export const durableActions: DurableActions.DurableActionsByName & {
   /**
    * Requeues all dead actions and returns their number. Runs its own transactions.
    *
-   * The actions can run in a different order than they were requested in, even if they have the same tag. Use `requeue`
-   * to control the order.
+   * The actions of each server run in the order in which they were requested, after that server's waiting actions.
    */
   readonly requeueAll: <Actions>(
     definition: DefinitionWithDurableActions<Actions>

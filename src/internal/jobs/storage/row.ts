@@ -99,6 +99,8 @@ export interface StoredJobRow {
   readonly concurrencyKey: Tuple.Element | undefined
   readonly addedAt: number
   readonly endedAt: number
+  /** The store version at which a durable action became dead. Unlike `endedAt`, it orders deaths without a clock. */
+  readonly deathVersion: number | undefined
   /** When the attempt began or last reported progress. Only a running job has this time. */
   readonly progressAt: number | undefined
   /** Incremented on every change of state or data. */
@@ -207,6 +209,10 @@ const OPTIONAL_FIELDS: {
   onEnd: {
     encode: ({ onEnd }) => onEnd && encodeTarget(onEnd),
     isValid: (value) => decodeTarget(value) !== undefined
+  },
+  deathVersion: {
+    encode: ({ deathVersion }) => deathVersion,
+    isValid: isNumber
   },
   // `order` can be a placeholder that the commit replaces with its version. It must be last, because the commit looks
   // for it at the end of the row (`commitOrder.ts`).
@@ -364,6 +370,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
       : decodeConcurrencyKey(fields[FIELD.concurrencyKey]),
     addedAt: fields[FIELD.addedAt],
     endedAt: fields[FIELD.endedAt],
+    deathVersion: optional.deathVersion,
     revision: fields[FIELD.revision],
     error: fields[FIELD.error],
     order: optional.order,

@@ -82,6 +82,7 @@ export const newRow = (
   concurrencyKey: options.concurrencyKey,
   addedAt: options.addedAt,
   endedAt: 0,
+  deathVersion: undefined,
   progressAt: undefined,
   revision: options.revision ?? 0,
   error: "",
@@ -265,6 +266,9 @@ export const failAttempt = Effect.fnUntraced(function*(
     const order = retryAt <= now ? yield* currentOrder(jobScope.tx) : undefined
     after = { ...withoutLease(failed, "pending"), lane: "retried", scheduledAt: retryAt, order }
   } else after = { ...withoutLease(failed, "dead"), order: undefined, endedAt: now, dependentsId: undefined }
+  if (after.state === "dead" && row.requester !== undefined) {
+    after = { ...after, deathVersion: Number(yield* jobScope.tx.readVersion) }
+  }
   if (after.state === "pending") after = { ...after, failedData: yield* recordFailedData(jobScope, id, row, error) }
   yield* reportFailure(jobScope, id, row, after, error, isIgnored)
   yield* writeJobAndResumeKey(jobScope, id, row, after)

@@ -24,8 +24,7 @@ import type { Page } from "../../../base/encoding/page.ts"
 import { validateFilterOptions } from "../../../base/options/filterOptions.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { Requesters, type State } from "../../../jobs/definition/layout.ts"
-import { genericModel, type JobScope } from "../../../jobs/definition/model.ts"
-import * as Bulk from "../../../jobs/operations/bulk.ts"
+import { genericModel } from "../../../jobs/definition/model.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import { tryLoad } from "../../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
@@ -44,14 +43,8 @@ import { invalidPayload } from "../../storage/payloadErrors.ts"
 import { type DurableActionData, getActionJobModel } from "./jobs.ts"
 import { Heads, WaitingActions, WaitingCount } from "./layout.ts"
 import { readJobScopes } from "./purge.ts"
-import {
-  actionJobScope,
-  actionJobType,
-  appendToOutbox,
-  DAMAGED_TAG,
-  readStoredTags,
-  unpackActionTuid
-} from "./storage.ts"
+import { requeueAction, requeueDead } from "./requeue.ts"
+import { actionJobScope, actionJobType, DAMAGED_TAG, readStoredTags, unpackActionTuid } from "./storage.ts"
 
 /** Maximum number of outbox chunks that are read per page, so that one transaction can read the page. */
 export const MAX_CHUNKS_PER_PAGE = 100
@@ -90,7 +83,7 @@ export interface DurableAction<out Tag extends string, out Payload> {
  *
  * @stability unstable
  */
-export type DurableListOptions = Omit<Listing.ListOptions, "prefix">
+export type DurableListOptions = Omit<Listing.ListOptions, "prefix" | "snapshot">
 
 type Action = DurableAction<string, unknown>
 
@@ -281,23 +274,6 @@ export const requeue = Effect.fnUntraced(function*(service: unknown, id: string)
 export const remove = (service: unknown, id: string) =>
   Effect.asVoid(Effect.flatMap(findDeadAction(service, id), ({ jobScope, row }) => removeJob(jobScope, id, row)))
 
-/**
- * Moves an action that has ended to the end of its server's outbox. Returns `false` if the action's data is too damaged
- * to identify the server.
- */
-export const requeueAction = Effect.fnUntraced(
-  function*(jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) {
-    const { keys, tx } = jobScope
-    const { data } = yield* readData(tx, keys, id, row)
-    const tuid = unpackActionTuid(data)
-    if (tuid === undefined) return false
-    yield* removeJob(jobScope, id, row)
-    const { addedAt, earlierEnds, onEnd, trace } = row
-    yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace, onEnd, addedAt, earlierEnds: earlierEnds + 1 }])
-    return true
-  }
-)
-
 /** Maximum accepted length of an action id in characters. Generated ids are shorter. */
 const MAX_ID_CHARS = 200
 
@@ -336,20 +312,9 @@ export const removeAll = Effect.fnUntraced(function*(
   return total
 })
 
-/** Requeues the dead actions of a definition, one tag after another, and returns their number. */
+/** Requeues the dead actions of a definition, and returns their number. */
 export const requeueAll = Effect.fnUntraced(function*(service: unknown, onProgress?: (total: number) => void) {
   const name = yield* resolveName(service)
-  const tenant = yield* CurrentTenant
-  const tags = yield* runTransaction(tenant, (tx) => readStoredTags(tx, name))
-  let total = 0
-  for (const tag of tags) {
-    const model = genericModel(actionJobType(name, tag))
-    const options = { onProgress: (count: number) => onProgress?.(total + count) }
-    total += yield* Bulk.requeueAll(
-      model,
-      options,
-      (scope, id, row) => requeueAction(scope, name, tag, String(id), row)
-    )
-  }
-  return total
+  const tags = yield* runTransaction(yield* CurrentTenant, (tx) => readStoredTags(tx, name))
+  return yield* requeueDead(name, tags, onProgress)
 })

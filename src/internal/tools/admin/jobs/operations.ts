@@ -20,7 +20,7 @@ import { tryLoad } from "../../../jobs/storage/indexes.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { JobRows, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
-import { requeueAction } from "../../../server/features/outbox/admin.ts"
+import { requeueAction, requeueDead } from "../../../server/features/outbox/requeue.ts"
 import { parseActionJobType } from "../../../server/features/outbox/storage.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
@@ -84,7 +84,7 @@ export interface JobDetail extends JobRow {
  *
  * @stability unstable
  */
-export interface JobListOptions extends Listing.ListOptions, ReadOptions {
+export interface JobListOptions extends Omit<Listing.ListOptions, "snapshot">, ReadOptions {
   /** Reverses the order. Without a `prefix`, dead and finished jobs are then listed newest first. Default: `false`. */
   readonly reverse?: boolean | undefined
 }
@@ -96,6 +96,14 @@ export interface JobListOptions extends Listing.ListOptions, ReadOptions {
 const outboxRequeueFor = (type: Tuple.Element): Bulk.ChangeJob | undefined => {
   const owner = parseActionJobType(type)
   return owner && ((jobScope, id, row) => requeueAction(jobScope, owner.name, owner.tag, String(id), row))
+}
+
+/** Dead durable actions have their own requeue, which keeps the order of each server's actions. */
+const requeueAllJobs = (type: Tuple.Element, options: NonNullable<Parameters<typeof Bulk.requeueAll>[1]>) => {
+  const owner = parseActionJobType(type)
+  return owner !== undefined && (options.state ?? "dead") === "dead" && options.prefix === undefined
+    ? requeueDead(owner.name, [owner.tag], options.onProgress)
+    : Bulk.requeueAll(makeAdminModel(type), options, outboxRequeueFor(type))
 }
 
 /** Describes a server together with the tag of one of its messages or actions. */
@@ -353,7 +361,7 @@ export const jobOperations = {
     run: ({ type, ...options }) =>
       Effect.andThen(
         runTransaction((tx) => requireJobType(tx, type)),
-        Bulk.requeueAll(makeAdminModel(type), toBulkOptions(options), outboxRequeueFor(type))
+        requeueAllJobs(type, toBulkOptions(options))
       ),
     report: (count, { prefix }) => `Requeued ${plural(count, "job")}${describePrefix(prefix)}.`,
     remark: ({ prefix, type }) => withAttempt((tx) => describeHeldJobs(genericJobScope(tx, type), prefix))

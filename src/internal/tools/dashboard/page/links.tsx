@@ -13,8 +13,13 @@ export const ServerLink = (props: { readonly definition: string; readonly tuid: 
 
 /** Names a job type. That of a durable action reads `Order.Email`, and that of a workflow `workflow Order`. */
 export const jobTypeName = (type: string): string =>
-  type.replace(/^\["effect-dgen\/durable","([^"]*)","([^"]*)"\]$/, "$1.$2")
+  type.replace(ACTION_TYPE, "$1.$2")
     .replace(/^\["effect-dgen\/workflow","([^"]*)"\]$/, "workflow $1")
+
+const ACTION_TYPE = /^\["effect-dgen\/durable","([^"]*)","([^"]*)"\]$/
+
+/** Returns the name of the definition whose durable actions a job type runs, if it runs any. */
+export const actionDefinition = (type: string): string | undefined => ACTION_TYPE.exec(type)?.[1]
 
 /** The executions of a workflow run as jobs of the type `[WORKFLOW_FAMILY, name]`. */
 export const WORKFLOW_FAMILY = "effect-dgen/workflow"

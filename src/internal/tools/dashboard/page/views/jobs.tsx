@@ -5,7 +5,7 @@ import type { Responses } from "../../api/types.ts"
 import { type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { exact } from "../format.ts"
-import { jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
+import { actionDefinition, jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
@@ -217,9 +217,22 @@ const BulkButtons = ({ prefix, state, total, type }: Filter & { readonly state: 
       )}
     </>
   )
+  // Each action has its own job type, so a requeue of one type would overtake the dead actions of the others.
+  const definition = state === "dead" && prefix === undefined ? actionDefinition(type) : undefined
   return (
     <>
-      {(state === "dead" || state === "finished") && (
+      {definition !== undefined && (
+        <MutationButton
+          verb="Requeue all"
+          question={`Requeue all dead durable actions of ${definition}?`}
+          {...withWarning({ operation: "durableActions.requeueAll", definition })}
+        >
+          The dead durable actions of{" "}
+          <code>{definition}</code>, including those with other names, will run again in the order in which each server
+          requested them.
+        </MutationButton>
+      )}
+      {definition === undefined && (state === "dead" || state === "finished") && (
         <MutationButton
           verb="Requeue all"
           question={`Requeue ${jobs}?`}
