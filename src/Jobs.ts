@@ -44,6 +44,7 @@ import * as Model from "./internal/jobs/definition/model.ts"
 import { formatJobs } from "./internal/jobs/definition/typeNames.ts"
 import { addAll, type NewJob } from "./internal/jobs/operations/addAll.ts"
 import * as Bulk from "./internal/jobs/operations/bulk.ts"
+import { forbiddingAdd } from "./internal/jobs/operations/countedTypes.ts"
 import * as Dependencies from "./internal/jobs/operations/dependencies.ts"
 import { isolateAdd, isolateById, isolateLeased } from "./internal/jobs/operations/isolation.ts"
 import * as Listing from "./internal/jobs/operations/list.ts"
@@ -408,10 +409,38 @@ export interface JobType<in out A> {
 
   /**
    * Returns the number of jobs in each state, and how many of the pending ones are `due` and `delayed` by this process's
-   * clock. It needs no worker, and reads at most about 1,300 counters however many jobs there are. Like `list`, it causes no
-   * conflict, so it cannot enforce a limit.
+   * clock. It needs no worker, and reads at most about 1,300 counters however many jobs there are.
+   *
+   * The read causes no conflict, so it cannot enforce a limit. A later `add` or `addAll` of this type in the same
+   * transaction is therefore a defect. Keep a limit in the state of a server, or read `snapshotCounts`.
    */
   readonly counts: Effect.Effect<Listing.Counts, never, Transaction>
+
+  /**
+   * Like `counts`, but the same transaction may go on to add jobs of this type. Use it if the numbers may be out of date
+   * at the commit: concurrent transactions can all see four jobs, and each add one.
+   *
+   * **Example** (Telling a user how long the queue is)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Schema } from "effect"
+   * import { Jobs, Tenant } from "effect-dgen"
+   * import { DgenTest } from "effect-dgen/testing"
+   *
+   * const Exports = Jobs.make("exports", { data: Schema.String })
+   *
+   * const request = (month: string) =>
+   *   Tenant.transact(Effect.gen(function*() {
+   *     const { pending } = yield* Exports.snapshotCounts
+   *     yield* Exports.add(month, month)
+   *     return `about ${pending} before you`
+   *   }))
+   *
+   * const program = Effect.andThen(request("2030-01"), request("2030-02"))
+   * await Effect.runPromise(Effect.provide(program, DgenTest.layer())) // => "about 1 before you"
+   * ```
+   */
+  readonly snapshotCounts: Effect.Effect<Listing.Counts, never, Transaction>
 
   /**
    * Returns one page of jobs. The order depends on `state`:
@@ -424,10 +453,9 @@ export interface JobType<in out A> {
    * With a `prefix`, the order is always by id. The list then scans the jobs with that prefix in all states, and no others.
    * A page ends after about 10,000 of them or 5 MB, so it can be short or empty and still have a `cursor`.
    *
-   * **The list causes no conflict,** so a transaction that writes commits even if the listed jobs have changed meanwhile.
-   * Two transactions that each list four jobs can therefore both add a fifth. Keep such a limit in the state of a server.
-   * `counts` and the queries of `Admin` cause no conflict either, whereas `getState` and `getData` do. The guarantee
-   * "Serializability" in `docs/reference/guarantees.md` names every such read.
+   * The list causes no conflict, so a transaction that writes commits even if the listed jobs have changed meanwhile.
+   * It cannot enforce a limit, and so a later `add` or `addAll` of this type in the same transaction is a defect. Keep a
+   * limit in the state of a server, or pass `snapshot: true` if the list may be out of date.
    *
    * A cursor or a prefix can come from outside the application, so a malformed one fails with `InvalidOption`
    * and is not a defect.
@@ -687,7 +715,8 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     isResubmitted: (job) => Effect.orElseSucceed(Operations.isResubmitted(model, job), () => false),
     fail: (job, error) => isolateLeased(model, job, Operations.fail(model, job, error)),
     release: (job) => isolateLeased(model, job, Operations.release(model, job)),
-    counts: Listing.counts(model),
+    counts: forbiddingAdd(model, "counts", Listing.counts(model)),
+    snapshotCounts: Listing.counts(model),
     list: (options) =>
       Effect.catchIf(
         Listing.list(model, options),

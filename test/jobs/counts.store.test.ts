@@ -1,7 +1,7 @@
-/** Tests how `counts` tells due jobs from delayed ones. */
+/** Tests how `counts` tells due jobs from delayed ones, and that it cannot be used to enforce a limit. */
 import { assert } from "@effect/vitest"
-import { Clock, DateTime, Effect, Layer, Schedule, Schema } from "effect"
-import { Admin, Jobs, Tenant } from "effect-dgen"
+import { Cause, Clock, DateTime, Effect, Exit, Layer, Schedule, Schema } from "effect"
+import { Admin, DgenServer, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { DelayCounts } from "../../src/internal/jobs/storage/delayCounts.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { makeRandom } from "../support/seed.ts"
@@ -15,6 +15,31 @@ const START = Date.UTC(2031, 0, 1)
 
 const dueAndDelayed = Effect.map(transact(Work.counts), ({ delayed, due }) => [due, delayed])
 const buckets = transact(withAttempt((tx) => DelayCounts.in(tx.prefix, ["work"]).range(tx)))
+
+class DeskServer extends DgenServer.Service<DeskServer>()("Desk", {
+  hosted: true,
+  state: Schema.Null,
+  messages: {
+    Count: DgenServer.call({ success: Schema.Int, transactional: true }),
+    Add: DgenServer.call({ payload: Schema.String, transactional: true }),
+    Look: DgenServer.cast(),
+    Queue: DgenServer.cast({ payload: Schema.String })
+  }
+}) {}
+
+const Desk = DeskServer.behaviour({
+  init: Effect.succeed(null),
+  handlers: {
+    Count: () => Effect.map(Work.counts, ({ pending }) => DgenServer.reply(pending, null)),
+    Add: (id) => Effect.as(Effect.orDie(Work.add(id, null)), DgenServer.reply(undefined, null)),
+    Look: () => Effect.as(Work.counts, DgenServer.noReply(null)),
+    Queue: (id) => Effect.as(Effect.orDie(Work.add(id, null)), DgenServer.noReply(null))
+  }
+})
+
+const at = { tuid: ["desk"] }
+
+type Step = Effect.Effect<unknown, unknown, Transaction.Transaction>
 
 jobsSuite("counts", ({ live, timed }) => {
   timed(
@@ -98,6 +123,46 @@ jobsSuite("counts", ({ live, timed }) => {
       yield* pass("1 minute")
       assert.deepStrictEqual((yield* buckets).filter(({ key }) => key![1] < 2).map(({ value }) => value), [1, 1, 1, 1])
       assert.deepStrictEqual(yield* dueAndDelayed, [0, 2])
+    })
+  )
+
+  live(
+    "a transaction that has counted or listed the jobs of a type cannot add one, unless the read was a snapshot",
+    Effect.gen(function*() {
+      const adds = [Work.add("one", null), Work.addAll([{ id: "one", data: null }]), Desk.callTx("Add", "one", at)]
+      // Two definitions of one type share its jobs.
+      const twin = Jobs.make("work", { data: Schema.Null })
+      const reads = [
+        Work.counts,
+        twin.counts,
+        Work.list(),
+        Work.list({ snapshot: false }),
+        Desk.callTx("Count", undefined, at)
+      ]
+      for (const read of reads as Array<Step>) {
+        for (const add of adds as Array<Step>) {
+          const exit = yield* Effect.exit(transact(Effect.andThen(read, add)))
+          assert.match(
+            Exit.isFailure(exit) ? Cause.pretty(exit.cause) : "",
+            /type "work".*Limit a customer's unfinished jobs/
+          )
+        }
+      }
+      assert.strictEqual((yield* transact(Work.counts)).pending, 0)
+      yield* transact(Effect.andThen(Work.snapshotCounts, Work.add(1, null)))
+      yield* transact(Effect.andThen(Work.list({ snapshot: true }), Work.add(2, null)))
+      yield* transact(Effect.andThen(Jobs.make("other", { data: Schema.Null }).counts, Work.add(3, null)))
+      assert.strictEqual((yield* transact(Effect.andThen(Work.add(4, null), Work.counts))).pending, 4)
+    })
+  )
+
+  live(
+    "a message that counts jobs does not keep the next message of its batch from adding one",
+    Effect.gen(function*() {
+      const desk = yield* DeskServer.client(at)
+      for (const id of ["a", "b", "c"]) yield* Effect.andThen(desk.cast("Look"), desk.cast("Queue", id))
+      yield* Layer.build(DeskServer.layerHost(Desk, { consumeK: 6 }))
+      assert.strictEqual(yield* desk.call("Count"), 3)
     })
   )
 

@@ -18,6 +18,7 @@ import {
   validateElement,
   withJobScope
 } from "../definition/model.ts"
+import { refuseIfCounted } from "./countedTypes.ts"
 import type { ParentInput } from "./dependencies.ts"
 import { type AddError, addInScope, type AddOptions, type AddResult } from "./operations.ts"
 
@@ -89,7 +90,7 @@ export const addAll = Effect.fnUntraced(function*(
   const jobs = items.map((item) => withDefaults(item as NewJob<unknown>, defaults))
   const addEach = withJobScope(model, (jobScope, context) => {
     const rollback = jobScope.tx.savepoint()
-    return Effect.onError(
+    return refuseIfCounted(jobScope) ?? Effect.onError(
       Effect.forEach(jobs, ({ data, id, options }) => addInScope(jobScope, id, data, options, context)),
       () => Effect.sync(rollback)
     )

@@ -45,6 +45,7 @@ import {
 import { readLeases } from "../storage/leaseRecords.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { decodeRow, JobRows, readData, type StoredJobRow } from "../storage/row.ts"
+import { forbiddingAdd } from "./countedTypes.ts"
 
 /**
  * Maximum number of jobs in one page.
@@ -151,6 +152,11 @@ export interface ListOptions {
   readonly limit?: number | undefined
   /** The `cursor` of the previous page. */
   readonly cursor?: string | undefined
+  /**
+   * Confirms that the list may be out of date when the transaction commits. Only then may the same transaction add jobs
+   * of this type. The default is `false`.
+   */
+  readonly snapshot?: boolean | undefined
 }
 
 /** The options of every list of jobs or durable actions. */
@@ -168,7 +174,7 @@ export const PREFIX = Options.rule(
   `an array of the first one or more elements of an id, such as ["acme"], of at most ${ID_LIMIT_BYTES} bytes`
 )
 
-const JOB_LIST_RULES = { ...LIST_RULES, prefix: Options.optional(PREFIX) }
+const JOB_LIST_RULES = { ...LIST_RULES, prefix: Options.optional(PREFIX), snapshot: Options.optional(Options.boolean) }
 
 /** Returns the range of the job rows whose id begins with `prefix`. */
 export const prefixRange = (keys: JobKeys, prefix: Tuple.Tuple): Tuple.KeyRange =>
@@ -279,7 +285,10 @@ export const list = (model: JobTypeModel, input?: ListOptions) =>
   Effect.map(
     Effect.flatMap(
       requireOptions(model, Options.namesOf(JOB_LIST_RULES), input),
-      (options) => readPage(model, options)
+      (options) => {
+        const page = readPage(model, options)
+        return options.snapshot === true ? page : forbiddingAdd(model, "list", page)
+      }
     ),
     ({ cursor, rows }) => ({ cursor, items: rows.map((job) => toListedJob(model, job)) })
   )

@@ -69,6 +69,7 @@ import { readData, salvageContinuation, type StoredJobRow } from "../storage/row
 import { recordRequeue } from "../storage/scheduleRow.ts"
 import * as StateMachine from "../storage/stateMachine.ts"
 import { expectWorker } from "../subscriptions/missingWorker.ts"
+import { refuseIfCounted } from "./countedTypes.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
 
 /**
@@ -208,7 +209,10 @@ export const add = (
   data: unknown,
   input?: AddOptions
 ): Effect.Effect<AddResult, AddError, Transaction> =>
-  withJobScope(model, (jobScope, context) => addInScope(jobScope, id, data, input, context))
+  withJobScope(
+    model,
+    (jobScope, context) => refuseIfCounted(jobScope) ?? addInScope(jobScope, id, data, input, context)
+  )
 
 /**
  * Like `add`, for a caller that has the `JobScope`: the transaction with the job type's keys. It starts eagerly.

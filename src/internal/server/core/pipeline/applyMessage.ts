@@ -8,6 +8,7 @@
  */
 import * as Effect from "effect/Effect"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
+import { forgetCountedTypes } from "../../../jobs/operations/countedTypes.ts"
 import { NO_ACTIONS, prepareActions } from "../actions/prepare.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { getInlineReply, registerInlineCall } from "../client/replyDelivery.ts"
@@ -27,6 +28,7 @@ export const applyInContext = (batch: Batch, delivery: Delivery, state: unknown)
   // Gives ids to the work that the handler creates, such as jobs. A message that takes the lock again runs and commits
   // its handler again, so the ids depend on `lockCount`. The outcome of its locked handler commits only once.
   batch.tx.identities = new IdentitySource(input.id, batch.source.kind === "lock" ? "release" : lockCount)
+  if (batch.source.kind !== "transaction") forgetCountedTypes(batch.tx)
   batch.invoker.beginMessage(input.attempt, context)
   return context === undefined || !batch.invoker.isTraced
     ? applyMessage(batch, delivery, state)
