@@ -8,7 +8,7 @@ import * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
 import { formatArgument } from "../diagnostics/formatValue.ts"
-import { durationToMillis, timeToMillis } from "./timeInput.ts"
+import { durationToMillis, EXPECTED_TIME, timeToMillis } from "./timeInput.ts"
 import { findUnknownOption, type OptionPlaces } from "./unknownOptions.ts"
 
 /** An invalid option and the requirement that it violates. */
@@ -123,10 +123,7 @@ export const finiteDuration = (minimum: number) =>
   rule(MillisBetween(minimum, Number.MAX_VALUE), `a finite duration of at least ${minimum} ms`)
 
 /** A `DateTime.Input`, decoded to epoch milliseconds. */
-export const time = rule(
-  converted(timeToMillis, Number.isFinite),
-  "a time, such as a Date, a DateTime or \"2030-01-31T10:00:00Z\""
-)
+export const time = rule(converted(timeToMillis, Number.isFinite), EXPECTED_TIME)
 
 export const schedule = rule(
   Schema.declare((value): value is Schedule.Schedule<unknown, unknown> => Schedule.isSchedule(value)),

@@ -8,13 +8,15 @@ import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { isDate } from "../platform/realms.ts"
+import { isUnambiguousDate } from "./dateText.ts"
 
 const UNITS = new Set(["weeks", "days", "hours", "minutes", "seconds", "milliseconds", "microseconds", "nanoseconds"])
 
 const PARTS = new Set(["year", "month", "day", "hour", "minute", "second", "millisecond"])
 
-/** A date string must contain a year. JavaScript parses a string without one, such as "in 5", as a date in 2001. */
-const YEAR = /\d{4}/
+/** Completes the sentence "The option must be". */
+export const EXPECTED_TIME = "a time: a Date, a DateTime, milliseconds since 1970, or the text of a real day that " +
+  `begins with its year or names its month, such as "2030-01-31", "2030-01-31T10:00:00Z" or "31 Jan 2030 10:00 GMT"`
 
 const isNumber = (value: unknown): boolean => typeof value === "number" && !Number.isNaN(value)
 
@@ -28,7 +30,7 @@ const isDurationInput = (input: unknown): boolean => {
 }
 
 const isTimeInput = (input: unknown): boolean => {
-  if (typeof input === "string") return YEAR.test(input)
+  if (typeof input === "string") return isUnambiguousDate(input)
   if (typeof input !== "object" || input === null) return isNumber(input)
   if (isDate(input) || "epochMilliseconds" in input) return true
   // The result of `DateTime.toParts` also contains `weekDay`.

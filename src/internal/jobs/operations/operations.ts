@@ -20,7 +20,7 @@ import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import * as Options from "../../base/options/options.ts"
-import { durationToMillis, timeToMillis, validateDueTime } from "../../base/options/timeInput.ts"
+import { durationToMillis, EXPECTED_TIME, timeToMillis, validateDueTime } from "../../base/options/timeInput.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
 import { speculate } from "../../store/transaction/reads/speculation.ts"
 import { traceToStore } from "../../store/transaction/strictMode.ts"
@@ -140,7 +140,7 @@ export const parseTimeOption = (
   const millis = timeToMillis(input)
   return Math.abs(millis) <= MAX_TIME_MILLIS
     ? Effect.succeed(Math.round(millis))
-    : invalidOption(model, option, "must be a time: a DateTime, a Date, milliseconds since the epoch or an ISO string")
+    : invalidOption(model, option, `must be ${EXPECTED_TIME}`)
 }
 
 const resolveDueTime = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions, now: number) {

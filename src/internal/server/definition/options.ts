@@ -176,7 +176,8 @@ export type TuidPrefix<Tuid> = Tuid extends readonly [infer First, ...infer Rest
  *   are the same as those of a job schedule.
  *
  * A number in `at` or `first` is in milliseconds since 1970. A time fails with `InvalidOption` if it is over 20 years ago, but
- * within 20 years of now when read as seconds. That includes `new Date(seconds)`, but no string.
+ * within 20 years of now when read as seconds. That includes `new Date(seconds)`, but no string. A string must name a real
+ * day, and begin with its year or name its month, so `"04.03.2030"` and `"2030-02-30"` fail too. Without a zone, it is in UTC.
  *
  * `missed` controls the occurrences that passed while no process ran the server. `"latest"` (the default) fires the
  * most recent one. `"skip"` drops every occurrence that is more than a minute late. A repeating timer has at most
