@@ -4,7 +4,8 @@ import { Cron, Result } from "effect"
 import {
   type CronExpressionOptions,
   parseCronExpression,
-  recurrenceOfIdentity
+  recurrenceOfIdentity,
+  recurrenceOfSource
 } from "../../../src/internal/base/recurrence/cronExpression.ts"
 import { exceedsClockSkew } from "../../../src/internal/base/recurrence/missed.ts"
 import {
@@ -218,6 +219,43 @@ describe("occurrences of cron expressions", () => {
     assert.strictEqual(between(hourly, "2027-10-30T22:00Z", "2027-10-31T22:00Z").length, 13)
     const local = Cron.parseUnsafe("0 9 * * *")
     assert.strictEqual(iso(parseRule(local).next(Date.UTC(2027, 0))!), "2027-01-01T09:00Z")
+  })
+
+  it("the stored form of a Cron value has the same occurrences, and so has its text if a text can say them", () => {
+    const make = (days: Array<number>, weekdays: Array<number>) =>
+      Cron.make({ minutes: [0], hours: [9], days, months: [], weekdays, and: true })
+    const year = (rule: RecurrenceRule | undefined) => between(rule!, "2027-01-01T00:00Z", "2028-01-01T00:00Z")
+    const fridayThe13th = make([13], [5])
+    const crons = [
+      make([1, 2, 3, 4, 5, 6, 7], [1]),
+      make([8, 9, 10, 11, 12, 13, 14], [0]),
+      make([], [1]),
+      fridayThe13th,
+      ...["0 9 */2 * MON", "0 9 15 * */2", "0 9 15 * MON", "0 */2 * 3,10 SUN", "30 0 */2 25-31 3,10 *"]
+        .map((text) => Cron.parseUnsafe(text, "Europe/Rome"))
+    ]
+    for (const cron of crons) {
+      const { recurrence, source } = Result.getOrThrow(parseCronExpression({ cron }))
+      assert.deepStrictEqual(year(recurrenceOfSource(source)), year(recurrence), source.cron)
+      if (cron === fridayThe13th) assert.deepStrictEqual(year(recurrence), ["2027-08-13T09:00Z"])
+      else assert.deepStrictEqual(year(parseRule(source.cron, source.timeZone)), year(recurrence), source.cron)
+    }
+  })
+
+  it("a range of weekdays can end on Sunday, and is stored as a text that Effect's parser accepts", () => {
+    const weekdays = {
+      "SAT-SUN": "0,6",
+      "fri-Sun": "0,5,6",
+      "6-0": "0,6",
+      "1,FRI-SUN/2": "0,1,5",
+      "SUN-SUN": "0",
+      "0-0": "0"
+    }
+    for (const [field, expected] of Object.entries(weekdays)) {
+      const { source } = Result.getOrThrow(parseCronExpression({ cron: `0 9 * * ${field}` }))
+      assert.strictEqual([...Cron.parseUnsafe(source.cron).weekdays].join(), expected, field)
+    }
+    assert.isTrue(Result.isFailure(parseCronExpression({ cron: "0 6-0 * * *" })))
   })
 
   it("invalid cron options are rejected with the name of the option", () => {

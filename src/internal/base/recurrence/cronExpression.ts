@@ -20,7 +20,8 @@ export interface CronExpressionOptions {
   /**
    * The cron expression. It has five fields (minute, hour, day of the month, month, day of the week) or six (seconds
    * first), or is one of `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` and `@annually`. A `Cron`
-   * value is also accepted. `L`, `W`, `#`, `?` and `H` are not.
+   * value is also accepted. `L`, `W`, `#`, `?` and `H` are not, and there is no field for the year. Sunday is 0, 7 or
+   * `SUN`, and can end a range, as in `SAT-SUN`.
    */
   readonly cron: string | Cron.Cron
   /**
@@ -41,10 +42,15 @@ export interface CronExpressionOptions {
   readonly onDstGap?: "run" | "skip" | undefined
 }
 
-/** Options that can be stored, and that parse to the same expression again. */
+/** An expression in the form in which a timer stores it. `recurrenceOfSource` returns its occurrences. */
 export interface CronSource extends CronExpressionOptions {
   readonly cron: string
   readonly timeZone: string
+  /**
+   * Set for a `Cron` whose dates must match both its days and its weekdays, which a text cannot always say. Older
+   * releases read only the text.
+   */
+  readonly identity?: string
 }
 
 /** A parsed and validated cron expression. */
@@ -114,7 +120,11 @@ const FIELDS = [
 
 /** The syntax of other parsers, and what to write in its place. */
 const EXTENSIONS = [
-  [/\?/, `"?" is not supported: write "*"`],
+  [
+    /\?/,
+    `"?" is not supported. Convert an expression of Quartz or EventBridge first: here the seconds come first if there ` +
+    `are six fields, there is no year, and Sunday is 0, not 1. Then write "*" for "?"`
+  ],
   [/\bH\b/i, `"H" is not supported: choose a value`],
   [
     /#|(?<![a-z])(?:LW?|W)\b/i,
@@ -136,8 +146,35 @@ const describeInvalid = (text: string): string => {
     return `must be a cron expression, but ${problem}. ${advice}`
   }
   const aliases = Object.keys(ALIASES).join(", ")
-  return `must be a cron expression of five fields, or six with seconds first, or one of ${aliases}, not ${quoted}`
+  return `must be a cron expression of five fields, or six with seconds first and no year, or one of ${aliases}, not ${quoted}`
 }
+
+const needsBothDayFields = (cron: Cron.Cron): boolean =>
+  needsDayAndWeekday(cron) && cron.days.size > 0 && cron.weekdays.size > 0
+
+/**
+ * Formats a `Cron` with the wildcards that `Cron.format` drops. A wildcard in the hours decides what happens when daylight
+ * saving time changes, and one at the start of the days or weekdays makes a date match both fields.
+ */
+const format = (cron: Cron.Cron): string => {
+  const fields = Cron.format(cron).split(" ")
+  const [hours, days, weekdays] = [fields.length + HOURS_FIELD, fields.length - 3, fields.length - 1]
+  const [, hourStep = 1] = cron.hours
+  if (hourStep > 1 && isWildcardHours(cron.hours)) fields[hours] = `*/${hourStep}`
+  if (needsBothDayFields(cron)) {
+    // These wildcards match only the first day of a month, and only Sunday.
+    if (cron.days.has(1)) fields[days] = `*/31,${fields[days]}`
+    else if (cron.weekdays.has(0)) fields[weekdays] = `*/7,${fields[weekdays]}`
+  }
+  return fields.join(" ")
+}
+
+/**
+ * Effect's parser takes `SUN` as 0, and refuses a range that ends there. Older releases use that parser for stored
+ * timers, so `SAT-SUN` is stored as `SAT-7`.
+ */
+const endRangesAtSeven = (text: string): string =>
+  text.replace(/(?<=\s)\S+$/, (weekdays) => weekdays.replace(/\b([1-7]|(?!sun)[a-z]{3})-(?:sun|0)\b/gi, "$1-7"))
 
 const parse = (
   { cron, onDstOverlap, timeZone }: CronExpressionOptions
@@ -146,12 +183,12 @@ const parse = (
     for (const [option, value] of Object.entries({ timeZone, onDstOverlap })) {
       if (value !== undefined) return Result.fail({ option, problem: "cannot be used together with a Cron" })
     }
-    return Result.succeed({ cron, text: Cron.format(cron), hasWildcardHours: isWildcardHours(cron.hours) })
+    return Result.succeed({ cron, text: format(cron), hasWildcardHours: isWildcardHours(cron.hours) })
   }
-  const text = cron.trim()
+  const text = endRangesAtSeven(cron.trim())
   const fields = text.startsWith("@") ? ALIASES[text.toLowerCase()] ?? text : text
   return Result.match(Cron.parse(fields, timeZone ?? "UTC", { onDstOverlap }), {
-    onFailure: () => Result.fail({ option: "cron", problem: describeInvalid(text) }),
+    onFailure: () => Result.fail({ option: "cron", problem: describeInvalid(cron.trim()) }),
     onSuccess: (parsed) =>
       Result.succeed({
         cron: parsed,
@@ -196,5 +233,13 @@ export const parseCronExpression = (input: unknown): Result.Result<CronExpressio
       const problem = `must have at least one occurrence, but no date matches ${JSON.stringify(text)}`
       return yield* Result.fail({ option: "cron", problem })
     }
-    return { recurrence, source, identity: computeIdentity(cron, timeZone, dstPolicy) }
+    const identity = computeIdentity(cron, timeZone, dstPolicy)
+    const needsIdentity = Cron.isCron(options.cron) && needsBothDayFields(cron)
+    return { recurrence, source: needsIdentity ? { ...source, identity } : source, identity }
   })
+
+/** Returns the occurrences of a stored expression, or `undefined` if this process cannot interpret it. */
+export const recurrenceOfSource = (source: CronSource): RecurrenceRule | undefined =>
+  source.identity === undefined
+    ? Result.getOrUndefined(parseCronExpression(source))?.recurrence
+    : recurrenceOfIdentity(source.identity)

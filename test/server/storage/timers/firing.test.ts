@@ -1,6 +1,6 @@
 /** Tests the firing of timers that are large or damaged, or whose messages take the lock. */
 import { assert } from "@effect/vitest"
-import { Effect } from "effect"
+import { Clock, Cron, DateTime, Effect } from "effect"
 import { MemoryBackend, Tenant } from "effect-dgen"
 import { TimerIds, Timers } from "../../../../src/internal/server/storage/timers/storage.ts"
 import { inTable } from "../../../support/matchers.ts"
@@ -45,6 +45,21 @@ race("a timer fires although those of other servers fill the transaction that fi
   yield* Effect.all([Effect.sleep(2_000), run, Effect.sleep(500)])
   for (const tuid of tuids) assert.deepStrictEqual((yield* (yield* Reminders.client({ tuid })).state)?.rung, ["a"])
 })
+
+test(
+  "a timer with a Cron that needs both a day and a weekday is still due on such a date after it has fired",
+  Effect.gen(function*() {
+    const reminders = yield* client
+    const first = Math.ceil((yield* Clock.currentTimeMillis) / 1_000) * 1_000 + 1_000
+    const { day, hour, minute, second, weekDay } = DateTime.toPartsUtc(DateTime.makeUnsafe(first))
+    const time = { seconds: [second], minutes: [minute], hours: [hour], tz: DateTime.zoneMakeNamedUnsafe("UTC") }
+    const cron = Cron.make({ ...time, days: [day], months: [], weekdays: [weekDay], and: true })
+    yield* Effect.andThen(reminders.castLater("Ring", { text: "a" }, { cron }), run)
+    assert.deepStrictEqual(yield* rungSoon, ["a"])
+    const [timer] = yield* reminders.timers
+    assert.deepStrictEqual(DateTime.toDate(timer!.due), Cron.next(cron, first))
+  })
+)
 
 test(
   "a damaged timer is deleted, and does not keep a later one from firing",

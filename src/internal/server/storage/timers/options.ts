@@ -10,7 +10,7 @@ import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import * as Options from "../../../base/options/options.ts"
 import { validateDueTime } from "../../../base/options/timeInput.ts"
 import { findUnknownOption } from "../../../base/options/unknownOptions.ts"
-import { parseCronExpression } from "../../../base/recurrence/cronExpression.ts"
+import { parseCronExpression, recurrenceOfSource } from "../../../base/recurrence/cronExpression.ts"
 import { fixedInterval, type RecurrenceRule } from "../../../base/recurrence/occurrences.ts"
 import { InvalidOption } from "../../definition/errors/errors.ts"
 import type { TimerRecurrence } from "./storage.ts"
@@ -114,7 +114,7 @@ const OPTION_PLACES = Record.mapEntries(KINDS, ({ options }, kind) => [`on a tim
 export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | undefined =>
   "every" in recurrence
     ? fixedInterval(recurrence.first, recurrence.every)
-    : Result.getOrUndefined(parseCronExpression(recurrence))?.recurrence
+    : recurrenceOfSource(recurrence)
 
 /** Validates timer options. `server` is used only in errors. */
 export const parseTimerOptions = (
