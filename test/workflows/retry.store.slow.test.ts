@@ -80,6 +80,7 @@ workflowSuite("retry", (test) => {
         repeated: [{ kind: "activity", name: "charge", hasSucceeded: false, isTransaction: false }],
         kept: ["reserve"],
         startedLater: [],
+        needsAccept: [],
         needsForce: [],
         isSeenByParent: false
       })
@@ -440,7 +441,7 @@ workflowSuite("retry", (test) => {
       )
       for (const [workflow, from] of [[Flow, undefined], [Child, "charge"]] as const) {
         const run = Effect.exit(workflow.execute({ n: 1 }))
-        const [, plan] = yield* Effect.all([run, retry({ from }, workflow), run])
+        const [, plan] = yield* Effect.all([run, retry({ from, accept: ["notify"] }, workflow), run])
         assert.deepStrictEqual([plan.from, names(plan)], ["charge", ["charge", "notify"]])
         assert.deepStrictEqual(log.splice(0), ["reserve", "charge", "charge"])
       }

@@ -64,7 +64,7 @@ workflowSuite("retries that keep children", (test) => {
   for (const [place, pay, from, name] of cases) {
     test(
       `a retry needs force to keep the unfinished charge of ${place}`,
-      Effect.andThen(failOrder(pay, "unfinished"), assertNeedsForce({ from }, name))
+      Effect.andThen(failOrder(pay, "unfinished"), assertNeedsForce({ from, accept: ["ship"] }, name))
     )
   }
 

@@ -116,7 +116,7 @@ workflowSuite("retry with other features", (test) => {
       const { charge, log } = makeProvider()
       const notify = inOrder(step(log, "render"), either(step(log, "mail"), step(log, "fax")))
       yield* startFlow(concurrently(notify, Effect.tapError(charge, () => Effect.sleep(50))))
-      yield* Effect.all([fails(), retry({ from: "charge" }), fails()])
+      yield* Effect.all([fails(), retry({ from: "charge", accept: ["mail"] }), fails()])
       assert.deepStrictEqual(log.filter((name) => name !== "charge"), ["render", "mail", "mail"])
     })
   )

@@ -228,6 +228,21 @@ it.live("the CLI shows what a retry repeats before it asks, and retries one exec
   }).pipe(application(filename, () => Effect.andThen(book, charge)))
 })
 
+it.live("the CLI accepts the steps that began after a failure, by one name or a JSON array", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = (...args: ReadonlyArray<string>) => cliFor(filename)("workflows", ...args, "--yes")
+  const report = Effect.andThen(step([], "report"), step([], "mail, twice"))
+  return Effect.gen(function*() {
+    yield* Effect.flip(Flow.execute({ n: 1 }))
+    const refusal = yield* Effect.flip(cli("retry", "Flow", "1", "--accept", "mail, twice", "--force"))
+    assert.include(refusal.message, `may have undone earlier steps: "report". `)
+    assert.strictEqual(
+      yield* cli("retry-all", "Flow", "--accept", `["report","mail, twice"]`),
+      "Retried 1 execution.\n"
+    )
+  }).pipe(application(filename, () => Effect.tapError(step([], "ship", Effect.fail("down")), () => report)))
+})
+
 it.live("the CLI names the refund that it gives up, and then refuses a retry", () => {
   const filename = path.join(temporaryFolder(), "app.db")
   const cli = (command: string, ...flags: Array<string>) =>

@@ -189,6 +189,7 @@ browserTest(
       await dialog.getByText(`The closest existing name is "render"`).waitFor()
       assert.isTrue(await dialog.getByRole("button", { name: "Retry" }).isDisabled())
       await dialog.getByLabel("From the step").fill("render")
+      await dialog.getByLabel("Accept these steps").fill("report\nmail")
       await dialog.getByText(`writes a second time: activity "book".`).waitFor()
       await dialog.getByRole("button", { name: "Retry" }).click()
       await page.locator("dd").getByText("succeeded").waitFor()

@@ -43,6 +43,7 @@ import { decodeStored, executeActivity } from "../activities/activities.ts"
 import { checkReuse } from "../activities/reusedNames.ts"
 import { acceptsResult, takenElements } from "../durableQueue/elementOwnership.ts"
 import { startCleaner } from "../maintenance/cleaner.ts"
+import { findResumeRefusal } from "../retry/stepsAfterFailure.ts"
 import { Callers } from "../run/failureLog.ts"
 import { EXPIRY_REMEDY } from "../run/finalizers.ts"
 import { CurrentFrame, withFrame } from "../run/runState.ts"
@@ -175,13 +176,16 @@ const addRegistered = (
 
 /**
  * Resumes an execution, unless that would repeat a compensation, such as a refund, more than twelve hours after its
- * first attempt. The payment provider may have forgotten the idempotency key by then, and would refund twice. Effect's
- * `resume` cannot fail, so that refusal is only logged.
+ * first attempt. The payment provider may have forgotten the idempotency key by then, and would refund twice. Nor does
+ * it repeat an activity whose defect may have led to a refund. Effect's `resume` cannot fail, so a refusal is only logged.
  */
-const resumeUnlessExpired = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
-  const { problem } = (yield* readState(tx, address)) ?? {}
-  if (problem?.expired === undefined) return yield* Effect.asVoid(Executions.resume(tx, address))
-  const text = `${problem.message}. The execution is not resumed, and stays stopped. ${EXPIRY_REMEDY}`
+const resumeIfSafe = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const state = yield* readState(tx, address)
+  const refusal = yield* findResumeRefusal(tx, address, state)
+  const text = state?.problem?.expired === undefined
+    ? refusal && `${Layout.formatAddress(address)}: ${refusal}. The execution is not resumed`
+    : `${state.problem.message}. The execution is not resumed, and stays stopped. ${EXPIRY_REMEDY}`
+  if (text === undefined) return yield* Effect.asVoid(Executions.resume(tx, address))
   // The text is its own kind, so that the warnings of different executions do not count as repeats.
   yield* logWarning(text, undefined, { kind: text })
 })
@@ -238,7 +242,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       Effect.flatMap(CurrentCall, (call) => call?.ignoresInterrupt ? Effect.void : interrupt("safe")(workflow, id)),
     interruptUnsafe: interrupt("unsafe"),
     resume: ({ _tag: workflow }, id) =>
-      operate(engine, "resume", { workflow, id }, (tx) => resumeUnlessExpired(tx, { workflow, id })),
+      operate(engine, "resume", { workflow, id }, (tx) => resumeIfSafe(tx, { workflow, id })),
     awaitComplete: ({ _tag: workflow }, id) => Effect.asVoid(awaitStatus(engine, { workflow, id }, isFinished)),
     deferredDone: (options) => deferredDone(engine, options),
     scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)

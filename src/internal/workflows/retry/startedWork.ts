@@ -20,7 +20,7 @@ import * as Layout from "../storage/layout.ts"
 import { hasSucceeded, nameOf, type Recorded } from "./fromStep.ts"
 
 /** The name of an operation that starts work elsewhere. The groups are its kind, the workflow or the queue, and the id. */
-const START_OPERATION = new RegExp(`^(execute|offer(?=/${DURABLE_QUEUE_PREFIX}))/(.*)/(.*)#\\d+$`, "s")
+export const START_OPERATION = new RegExp(`^(execute|offer(?=/${DURABLE_QUEUE_PREFIX}))/(.*)/(.*)#\\d+$`, "s")
 
 /** Maximum number of states that a retry reads, so that it fits one transaction. Further executions count as unfinished. */
 const MAX_STATE_READS = 5_000

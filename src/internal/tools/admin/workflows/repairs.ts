@@ -25,6 +25,7 @@ import * as Chunks from "../../../store/transaction/chunks.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { fitToKey } from "../../../workflows/definition/fitToKey.ts"
 import { hasSucceeded, isRefusal } from "../../../workflows/retry/fromStep.ts"
+import { findResumeRefusal } from "../../../workflows/retry/stepsAfterFailure.ts"
 import { undoNameOf } from "../../../workflows/run/compensations.ts"
 import { EXPIRY_REMEDY, nameOfCompensation } from "../../../workflows/run/finalizers.ts"
 import { toFunctionKey } from "../../../workflows/run/idempotencyKeys.ts"
@@ -227,6 +228,10 @@ export const resume = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   const address = { workflow, id }
   const state = yield* requireState(tx, address)
+  const refusal = yield* findResumeRefusal(tx, address, state)
+  if (refusal !== undefined) {
+    return yield* refuse(address, state, "afterFailure", `${refusal}. The execution was not resumed`)
+  }
   if (state.problem?.expired === undefined || force) return yield* Executions.resume(tx, address)
   const why = `${sanitizeText(state.problem.message)}. ${EXPIRY_REMEDY} The execution was not resumed`
   return yield* refuse(address, state, "keyExpired", why)

@@ -18,13 +18,15 @@ interface DryRun {
 
 const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly set: SetFields<Retry> }) => {
   const [from, setFrom] = useState("")
+  const [accept, setAccept] = useState("")
   const [force, setForce] = useState(false)
   const [dryRun, setDryRun] = useState<DryRun>()
   const [progress, setProgress] = useState("")
   useEffect(() => {
     // The dry run of many executions takes long, and ends with its request.
     const controller = new AbortController()
-    const fields = { from: from === "" ? undefined : from, force }
+    const accepted = accept.split("\n").filter((name) => name !== "")
+    const fields = { from: from === "" ? undefined : from, accept: accepted.length === 0 ? undefined : accepted, force }
     const show = (result: DryRun) => {
       if (controller.signal.aborted) return
       setDryRun(result)
@@ -35,12 +37,12 @@ const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly
         ({ message }) => show({ text: message, isRefused: false }),
         ({ message }: Error) => show({ text: message, isRefused: true })
       )
-    const timer = setTimeout(run, from === "" ? 0 : TYPING_MILLIS)
+    const timer = setTimeout(run, from === "" && accept === "" ? 0 : TYPING_MILLIS)
     return () => {
       controller.abort()
       clearTimeout(timer)
     }
-  }, [from, force])
+  }, [from, accept, force])
   const change = (update: () => void) => {
     set(undefined)
     setDryRun(undefined)
@@ -59,6 +61,18 @@ const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly
           spellcheck={false}
           onInput={({ currentTarget: { value } }) => {
             if (value !== from) change(() => setFrom(value))
+          }}
+        />
+      </label>
+      <label>
+        <span>Accept these steps, which began after the failure and have undone nothing</span>
+        <textarea
+          class="mono"
+          rows={2}
+          placeholder="One name on each line"
+          spellcheck={false}
+          onInput={({ currentTarget: { value } }) => {
+            if (value !== accept) change(() => setAccept(value))
           }}
         />
       </label>
