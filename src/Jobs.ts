@@ -21,6 +21,7 @@ import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Layer from "effect/Layer"
 import type * as Option from "effect/Option"
+import type * as Result from "effect/Result"
 import type * as Schedule from "effect/Schedule"
 import type * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
@@ -38,6 +39,7 @@ import type {
   ParentNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
+import type { FinalData } from "./internal/jobs/definition/finalData.ts"
 import type { State as JobState } from "./internal/jobs/definition/layout.ts"
 import type { RateLimit } from "./internal/jobs/definition/model.ts"
 import * as Model from "./internal/jobs/definition/model.ts"
@@ -58,7 +60,6 @@ import * as Settings from "./internal/jobs/storage/settings.ts"
 import * as Subscriptions from "./internal/jobs/subscriptions/subscriptions.ts"
 import type { Change, FinalChange } from "./internal/jobs/subscriptions/wait.ts"
 import { accept } from "./internal/jobs/worker/accept.ts"
-import type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 import type { HandlerContext } from "./internal/jobs/worker/context.ts"
 import * as WorkerLayer from "./internal/jobs/worker/layer.ts"
 import { forOneTenant } from "./internal/store/tenant/otherTenant.ts"
@@ -79,6 +80,7 @@ export {
   ParentNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
+export { type FinalData, finalData } from "./internal/jobs/definition/finalData.ts"
 export type { State as JobState } from "./internal/jobs/definition/layout.ts"
 export type { RateLimit } from "./internal/jobs/definition/model.ts"
 export { PermanentFailure, RetryAfter } from "./internal/jobs/definition/retryErrors.ts"
@@ -534,7 +536,7 @@ export interface JobType<in out A> {
    * import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
    *
    * const Shout = Jobs.make("shout", { data: Schema.String })
-   * const Worker = Shout.layerWorker(({ data }) => Effect.succeed(data.toUpperCase()))
+   * const Worker = Shout.layerWorker(({ data }) => Effect.succeed(Jobs.finalData(data.toUpperCase())))
    *
    * const program = Effect.gen(function*() {
    *   yield* Tenant.transact(Shout.add("first", "hello"))
@@ -579,9 +581,10 @@ export interface JobType<in out A> {
   /**
    * Runs a worker, which claims jobs, runs `handler` for each and renews their leases.
    *
-   * - If the handler succeeds, the job is finished. A returned value replaces the job's data. If that value cannot be stored, the
-   *   job finishes without it, and the reason is logged and kept as the job's `error`.
-   * - If that value is a promise or an effect, the job is dead, because that work may not have been done.
+   * - If the handler succeeds, the job is finished. The handler returns nothing, or `finalData(data)` to replace the
+   *   job's data. If that data cannot be stored, the job is dead, and is not retried.
+   * - Any other value does not compile, and is never stored. If it is valid data, a promise or an effect, the job is dead.
+   *   Otherwise the job finishes, and an error is logged.
    * - If the handler fails, the attempt fails. `PermanentFailure` ends the retries, and `RetryAfter` sets a minimum delay.
    * - If the lease is lost, the handler is interrupted.
    *
@@ -592,7 +595,7 @@ export interface JobType<in out A> {
    * alone, so that the others survive. With `maxAttempts: 1`, the first crash makes all jobs of the process dead.
    */
   layerWorker<E, R>(
-    handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
+    handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<FinalData<A> | void, E, R>,
     options?: WorkerLayer.WorkerOptions
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
@@ -602,12 +605,12 @@ export interface JobType<in out A> {
    *
    * What the handler does decides the end of each job:
    *
-   * - It returns one `Result` per job, in the same order. A success finishes the job, with optional final data. A
-   *   failure fails the attempt of that job only.
+   * - It returns one `Result` per job, in the same order. A success finishes the job, and holds nothing or
+   *   `finalData(data)`. A failure fails the attempt of that job only.
    * - It returns nothing. All jobs are finished.
    * - It fails or dies. The attempt of every job fails.
-   * - It returns anything else. The jobs finish with an error in the log, or are dead if the value contains a failure,
-   *   a promise or an effect.
+   * - It returns anything else, which does not compile. The jobs finish with an error in the log, or are dead if the
+   *   value contains a failure, data, a promise or an effect.
    *
    * Leases, retries, limits and shutdown apply to each job as in `layerWorker`.
    *
@@ -643,7 +646,7 @@ export interface JobType<in out A> {
     handler: (
       jobs: ReadonlyArray<Job<A>>,
       context: WorkerLayer.BatchContext
-    ) => Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E, R>,
+    ) => Effect.Effect<ReadonlyArray<Result.Result<FinalData<A> | void, unknown>> | void, E, R>,
     options?: WorkerLayer.BatchWorkerOptions
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
@@ -768,7 +771,7 @@ const forOneTenantOf = <E, R>({ type }: Model.JobTypeModel, method: string, laye
  *   init: Effect.succeed(""),
  *   handlers: { Shouted: ({ outcome }) => DgenServer.noReply(outcome._tag === "Finished" ? outcome.data : "failed") }
  * }))
- * const Worker = Shout.layerWorker(({ data }) => Effect.succeed(data.toUpperCase()))
+ * const Worker = Shout.layerWorker(({ data }) => Effect.succeed(Jobs.finalData(data.toUpperCase())))
  *
  * const program = Effect.gen(function*() {
  *   yield* Tenant.transact(Shout.add("first", "hello", { onEnd: Chat.continuation("Shouted") }))

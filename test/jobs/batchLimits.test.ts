@@ -1,7 +1,7 @@
 /** Tests that work on jobs which does not fit into one transaction is completed by the next ones. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
-import { Tenant } from "effect-dgen"
+import { Jobs, Tenant } from "effect-dgen"
 import { MAX_BATCH_BYTES } from "../../src/internal/jobs/storage/batchLimits.ts"
 import { Outcomes } from "../../src/internal/jobs/storage/parents.ts"
 import { clearing, controlledProcess, overtake } from "../support/commits.ts"
@@ -113,6 +113,9 @@ describe("requeueAll", () => {
 })
 
 memoryTest("a worker stores a result that is larger than a batch", function*() {
-  yield* Effect.andThen(addJobs(work, NO_KEY), openLayer(work.layerWorker(() => Effect.succeed(FULL_BATCH))))
+  yield* Effect.andThen(
+    addJobs(work, NO_KEY),
+    openLayer(work.layerWorker(() => Effect.succeed(Jobs.finalData(FULL_BATCH))))
+  )
   assert.deepInclude(yield* countsSoon, { finished: 1 })
 })

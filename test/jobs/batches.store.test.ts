@@ -31,7 +31,7 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
             return jobs.map(({ attempt, data: { done } }): Jobs.BatchResult<{ url: string; done: number }> =>
               done === 1 || (done === 2 && attempt === 1)
                 ? Result.fail(`no ${done}`)
-                : Result.succeed(done === 3 ? data(30) : undefined)
+                : Result.succeed(done === 3 ? Jobs.finalData(data(30)) : undefined)
             )
           }),
         { maxJobs: 4, maxWait: "10 millis" }

@@ -43,7 +43,11 @@ const add = <A>(type: Jobs.JobType<A>, ids: ReadonlyArray<number>, data: A) =>
  * Returns a worker that runs `count` jobs concurrently and blocks them until `end` runs. `runs` counts the runs of each
  * job.
  */
-const gatedWorker = (type: Jobs.JobType<string>, count: number, result: (id: unknown) => string | undefined) => {
+const gatedWorker = (
+  type: Jobs.JobType<string>,
+  count: number,
+  result: (id: unknown) => Jobs.FinalData<string> | void
+) => {
   const runs = Array.from({ length: count }, () => 0)
   const all = Latch.makeUnsafe(false)
   const end = Latch.makeUnsafe(false)
@@ -88,7 +92,7 @@ describe("job completion", () => {
   it.effect("a job whose handler has ended keeps its lease while the store rejects its result", () => {
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "10 seconds" })
     const fault = { reason: undefined as BackendError.Reason | undefined }
-    const { all, end, runs, worker } = gatedWorker(Work, 1, () => "result")
+    const { all, end, runs, worker } = gatedWorker(Work, 1, () => Jobs.finalData("result"))
     return run(
       failingOnMarker("result", fault),
       Effect.gen(function*() {
@@ -134,11 +138,11 @@ describe("job completion", () => {
     )
   })
 
-  it.effect("a job whose result the store refuses finishes without it, is not repeated, and does not block other jobs", () => {
+  it.effect("a job whose result the store refuses is dead with the reason, is not repeated, and does not block other jobs", () => {
     const COUNT = 40
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds" })
     const fault = { reason: new BackendError.TransactionTooLarge({ message }) }
-    const { all, end, runs, worker } = gatedWorker(Work, COUNT, (id) => id === 17 ? "poison" : "result")
+    const { all, end, runs, worker } = gatedWorker(Work, COUNT, (id) => Jobs.finalData(id === 17 ? "poison" : "result"))
     return run(
       failingOnMarker("poison", fault),
       Effect.gen(function*() {
@@ -148,12 +152,15 @@ describe("job completion", () => {
         yield* end
         yield* pass(5)
         const early = yield* transact(Work.counts)
-        assert.deepStrictEqual([early.finished, yield* transact(Work.getData(17))], [COUNT, "data"])
+        assert.deepStrictEqual([early.finished, early.dead], [COUNT - 1, 1])
+        const { items: [dead] } = yield* transact(Work.list({ state: "dead" }))
+        assert.deepStrictEqual([dead!.id, yield* transact(Work.getData(17))], [17, "data"])
+        assert.match(dead!.error, /its result cannot be stored: .*injected failure/)
         // New jobs are not blocked either.
         yield* add(Work, [COUNT], "data")
         runs.push(0)
         yield* pass(1)
-        assert.strictEqual((yield* transact(Work.counts)).finished, COUNT + 1)
+        assert.strictEqual((yield* transact(Work.counts)).finished, COUNT)
         yield* pass(60)
         assert.deepStrictEqual(runs, range(0, COUNT + 1).map(() => 1))
       })

@@ -124,12 +124,12 @@ const resultTests = ({ live, timed }: Harness) => {
         Effect.gen(function*() {
           const parentResults = yield* resultTests(Parents)
           const states = (yield* parents).map(({ state }) => state)
-          return { of: [...states, ...parentResults.map(({ data }) => data?.done)].join(" ") }
+          return Jobs.finalData({ of: [...states, ...parentResults.map(({ data }) => data?.done)].join(" ") })
         })
       )
       const { path } = yield* CurrentTenant
       yield* openLayer(Layer.provide(sums, Layer.fresh(Tenant.layer(path))))
-      yield* openLayer(Parents.layerWorker((job) => Effect.succeed(data(Number(job.id) + 1))))
+      yield* openLayer(Parents.layerWorker((job) => Effect.succeed(Jobs.finalData(data(Number(job.id) + 1)))))
       const subscription = yield* Children.subscribe("s")
       const end = Option.getOrThrow(yield* Jobs.wait(subscription, { state: "finished" }))
       assert.deepStrictEqual(end.data, { of: "finished finished finished 1 2 3" })
@@ -522,7 +522,9 @@ const dependentTests = ({ live }: Harness) => {
       yield* transact(Children.add("s", { of: "" }, { dependsOn: parentRefs(Parents, range(40)) }))
       const { path } = yield* CurrentTenant
       for (const _ of range(4)) {
-        const worker = Parents.layerWorker((job) => Effect.succeed(data(Number(job.id))), { concurrency: 4 })
+        const worker = Parents.layerWorker((job) => Effect.succeed(Jobs.finalData(data(Number(job.id)))), {
+          concurrency: 4
+        })
         yield* openLayer(Layer.provide(worker, Layer.fresh(Tenant.layer(path))))
       }
       const job = Option.getOrThrow(yield* Children.accept())

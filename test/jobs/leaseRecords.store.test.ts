@@ -1,7 +1,7 @@
 /** Tests the lease record that the jobs of one claim share, and what the consistency check finds in a type's queues. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Latch } from "effect"
-import { BackendError, type Jobs, Tenant, Tuple } from "effect-dgen"
+import { BackendError, Jobs, Tenant, Tuple } from "effect-dgen"
 import * as Counters from "../../src/internal/base/encoding/counters.ts"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
@@ -81,7 +81,11 @@ jobsSuite("lease records", ({ live }) => {
         const attempts: Array<number> = []
         const worker = Work.layerWorker(({ attempt, id }) => {
           attempts.push(attempt)
-          if (id === givenUp) return attempt === 1 ? Effect.fail("unstorable") : Effect.succeed("stored")
+          if (id === givenUp) {
+            return attempt === 1
+              ? Effect.fail("unstorable")
+              : Effect.succeed(Jobs.finalData("stored"))
+          }
           return siblings === "are renewed" ? Effect.never : Effect.sleep(900)
         }, { concurrency: 3, shutdownGrace: 0 })
         yield* store.of(inOtherProcess(Effect.provide(Effect.sleep("15 seconds"), worker)))

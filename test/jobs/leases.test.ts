@@ -1,7 +1,7 @@
 /** Tests that a live owner keeps its lease until its outcome is stored, so that its job does not run twice. */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Duration, Effect, Latch } from "effect"
-import { Admin, Backend, BackendError, type Jobs, Tenant, type Transaction } from "effect-dgen"
+import { Admin, Backend, BackendError, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { makeClock } from "../../src/internal/base/time/clock.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import {
@@ -237,7 +237,10 @@ describe("outcomes", () => {
       const process = yield* processWith((request, commit) =>
         storesResult(request) && refused++ < times ? refusal : commit
       )
-      yield* Effect.all([add("a"), process.run(openLayer(work.layerWorker(() => Effect.succeed("result"))))])
+      yield* Effect.all([
+        add("a"),
+        process.run(openLayer(work.layerWorker(() => Effect.succeed(Jobs.finalData("result")))))
+      ])
       assert.strictEqual(yield* Effect.delay(transact(work.getData("a")), 900), "result")
     })
   }

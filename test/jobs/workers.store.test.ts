@@ -52,7 +52,7 @@ jobsSuite("workers", ({ live, timed }) => {
           const { greet } = yield* Greeter
           assert.isFalse(signal.aborted)
           if (job.id === "two") return undefined
-          return { url: greet(job.data.url), done: job.data.done + 10 }
+          return Jobs.finalData({ url: greet(job.data.url), done: job.data.done + 10 })
         })
       )
       yield* openLayer(Layer.provide(worker, Layer.succeed(Greeter, { greet: (name) => `hello ${name}` })))
@@ -296,7 +296,10 @@ jobsSuite("workers", ({ live, timed }) => {
       const gate = yield* Deferred.make<void>()
       const worker = Long.layerWorker(() => {
         runs++
-        return Effect.andThen(Deferred.succeed(started, undefined), Effect.as(Deferred.await(gate), data(2)))
+        return Effect.andThen(
+          Deferred.succeed(started, undefined),
+          Effect.as(Deferred.await(gate), Jobs.finalData(data(2)))
+        )
       })
       yield* transact(Long.add("one", data(1)))
       yield* openLayer(worker)
@@ -326,7 +329,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const gate = yield* Deferred.make<void>()
       const close = yield* openLayer(
         Work.layerWorker(() =>
-          Effect.andThen(Deferred.succeed(started, undefined), Effect.as(Deferred.await(gate), data(5)))
+          Effect.andThen(Deferred.succeed(started, undefined), Effect.as(Deferred.await(gate), Jobs.finalData(data(5))))
         )
       )
       yield* transact(Effect.andThen(Work.add("one", data(1)), Work.add("two", data(2))))
@@ -431,7 +434,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const late = Option.getOrThrow(yield* ShortLease.accept())
       yield* inOtherProcess(
         Effect.andThen(
-          openLayer(ShortLease.layerWorker((job) => Effect.succeed(data(job.attempt)))),
+          openLayer(ShortLease.layerWorker((job) => Effect.succeed(Jobs.finalData(data(job.attempt))))),
           untilState(ShortLease, "one", "finished")
         )
       )

@@ -160,7 +160,7 @@ test(
     const fill = (ids: ReadonlyArray<number>) =>
       Effect.andThen(
         Tenant.transact(Effect.forEach(ids, (id) => Mail.add(id, id))),
-        Layer.build(Mail.layerWorker(({ data }) => Effect.succeed(data)))
+        Layer.build(Mail.layerWorker(({ data }) => Effect.succeed(Jobs.finalData(data))))
       )
     yield* Effect.scoped(Effect.gen(function*() {
       yield* Effect.all([fill([1, 2, 3, 4]), inTenant("b")(fill([1, 2])), Effect.sleep("25 seconds")])

@@ -70,7 +70,11 @@ describe("keys of jobs and workflows on PostgreSQL", () => {
       1_000_000,
       Effect.gen(function*() {
         const Mail = Jobs.make("mail", { data: Schema.String })
-        yield* openLayer(Mail.layerWorker(() => Effect.succeed(result), { concurrency }))
+        yield* openLayer(
+          Mail.layerWorker(() => Effect.succeed(result === undefined ? undefined : Jobs.finalData(result)), {
+            concurrency
+          })
+        )
         assertWithin(yield* measure((n) => Tenant.transact(Mail.add(n, "hello"))), { reads: 11, writes: 17 }, "job")
       })
     )

@@ -105,7 +105,7 @@ describe("processing", () => {
         expect(jobs).type.toBe<ReadonlyArray<Jobs.Job<Data>>>()
         expect(stopping).type.toBe<Effect.Effect<void>>()
         yield* (yield* Mailer).send
-        return jobs.map(({ data }) => data.done > 0 ? Result.succeed(data) : Result.fail("not yet"))
+        return jobs.map(({ data }) => data.done > 0 ? Result.succeed(Jobs.finalData(data)) : Result.fail("not yet"))
       })
     )
     expect(layer).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()
@@ -114,11 +114,36 @@ describe("processing", () => {
     expect(Work.layerBatchWorker).type.not.toBeCallableWith(() => Effect.succeed(5))
   })
 
-  it("layerWorker requires the services of its handler, which returns data or void", () => {
-    const worker = Work.layerWorker((job) => Effect.as(Effect.flatMap(Mailer, ({ send }) => send), job.data))
+  it("layerWorker requires the services of its handler, which returns final data or void", () => {
+    const worker = Work.layerWorker((job) =>
+      Effect.as(Effect.flatMap(Mailer, ({ send }) => send), Jobs.finalData(job.data))
+    )
     expect(worker).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()
     expect(Work.layerWorker).type.not.toBeCallableWith(() => Effect.succeed(5))
     expect(Work.layerWorker).type.toBeCallableWith(() => Effect.fail("any error"))
+  })
+
+  it("a handler cannot return bare data, and the compiler's message says what to write", () => {
+    const data: Data = { url: "a", done: 1 }
+    // @ts-expect-error or Jobs.finalData(data)
+    Work.layerWorker(() => Effect.succeed(data))
+    // @ts-expect-error or Jobs.finalData(data)
+    Work.layerBatchWorker(() => Effect.succeed([Result.succeed(data)]))
+    expect(Work.layerWorker).type.not.toBeCallableWith(() => Effect.succeed({ data }))
+    expect(Work.layerWorker).type.not.toBeCallableWith(() => Effect.succeed(Jobs.finalData(5)))
+    expect(Work.layerBatchWorker).type.not.toBeCallableWith(() => Effect.succeed([Jobs.finalData(data)]))
+  })
+
+  it("final data keeps the types of literals and of mutable arrays", () => {
+    const Steps = Jobs.make("steps", {
+      data: Schema.Struct({ step: Schema.Literals(["new", "done"]), lines: Schema.mutable(Schema.Array(Schema.Int)) })
+    })
+    Steps.layerWorker(() => Effect.succeed(Jobs.finalData({ step: "done", lines: [1] })))
+    Steps.layerWorker(() => Effect.succeed(1).pipe(Effect.map((n) => Jobs.finalData({ step: "done", lines: [n] }))))
+    Steps.layerWorker(Effect.fnUntraced(function*({ data }) {
+      yield* Effect.void
+      if (data.step === "new") return Jobs.finalData({ step: "done", lines: [] })
+    }))
   })
 })
 

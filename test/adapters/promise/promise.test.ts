@@ -64,7 +64,7 @@ const Approval = DurableDeferred.make("approval", { success: Schema.String, erro
 
 const App = Layer.mergeAll(
   CounterHost,
-  Emails.layerWorker((job) => Effect.succeed(`sent to ${job.data}`)),
+  Emails.layerWorker((job) => Effect.succeed(Jobs.finalData(`sent to ${job.data}`))),
   Review.toLayer(() => DurableDeferred.await(Approval))
 ).pipe(Layer.provideMerge(DgenWorkflow.layer()), Layer.provideMerge(DgenTest.layer()))
 

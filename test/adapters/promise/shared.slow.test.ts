@@ -118,7 +118,11 @@ it("a job handler that calls the runtime during a reload ends, and its call appl
   const [started, edited] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
   const add = (amount: number): Promise<number> => dgen.client(Counter, { tuid: ["sum"] }).call("Add", amount)
   const Worker = Additions.layerWorker(({ data }) =>
-    started.open.pipe(Effect.andThen(edited.await), Effect.andThen(Effect.promise(() => add(data))))
+    started.open.pipe(
+      Effect.andThen(edited.await),
+      Effect.andThen(Effect.promise(() => add(data))),
+      Effect.map(Jobs.finalData)
+    )
   )
   const App = Layer.merge(CounterHost, Worker).pipe(
     Layer.provideMerge(Tenant.layer(["test"])),

@@ -39,7 +39,7 @@ for (const [kind, open] of Object.entries(RUNTIMES)) {
       break
     }
     const mails = customers.get("globex").jobs(Mails)
-    await mails.work(async ({ data }) => data.toUpperCase())
+    await mails.work(async ({ data }) => Jobs.finalData(data.toUpperCase()))
     await mails.add(1, "hello")
     expect(await mails.awaitEnd(1)).toMatchObject({ data: "HELLO" })
 

@@ -31,13 +31,13 @@ it("an async handler reads its parents, reports progress and returns a result, a
   const { dgen, mails } = await setUp()
   const request = new AsyncLocalStorage<string>()
   const receipts = dgen.jobs(Receipts)
-  await mails.work(async ({ data }) => data.toUpperCase())
+  await mails.work(async ({ data }) => Jobs.finalData(data.toUpperCase()))
   await request.run("ada", () =>
     receipts.work(async ({ id }, { parents, results, update, updateProgress }) => {
       const [[parent], [result]] = [await parents(), await results(Mails)]
       await update(`${parent!.state} ${result!.state === "finished" && result!.data}`)
       await updateProgress((text) => `${text}!`)
-      return `${await receipts.getData(id)} ${request.getStore()}`
+      return Jobs.finalData(`${await receipts.getData(id)} ${request.getStore()}`)
     }))
   await mails.add(1, "hello")
   await receipts.add(1, "", { dependsOn: [{ job: Mails, id: 1 }] })
@@ -74,7 +74,7 @@ it("the requests of a handler are not rejected while new requests are", async ()
     const results = await Promise.allSettled(Array.from({ length: 2_000 }, () => dgen.transact(pause)))
     return results.filter(({ status }) => status === "rejected").length
   }
-  await mails.work(async () => `${await countRejected()} ${await countRejected()}`)
+  await mails.work(async () => Jobs.finalData(`${await countRejected()} ${await countRejected()}`))
   await mails.add(1, "hello")
   expect(await mails.awaitEnd(1)).toMatchObject({ state: "finished", data: "0 0" })
   expect(await countRejected()).toBeGreaterThan(0)
@@ -132,7 +132,7 @@ it("stop and a later dispose both wait for the running handler", async () => {
   const worker = await mails.work(async () => {
     started.resolve()
     await mayEnd.promise
-    return `${await mails.getData(1)} sent`
+    return Jobs.finalData(`${await mails.getData(1)} sent`)
   }, { shutdownGrace: "1 hour" })
   await mails.add(1, "first")
   await started.promise

@@ -47,12 +47,19 @@ const jobExecutor = (
   }
 }
 
-export const worker = jobExecutor((Type, { handler }) => Type.layerWorker((_, { stopSignal }) => handler(stopSignal)))
+const toFinalData = Effect.map((value: typeof Receipt.Type) => value === undefined ? undefined : Jobs.finalData(value))
+
+export const worker = jobExecutor((Type, { handler }) =>
+  Type.layerWorker((_, { stopSignal }) => toFinalData(handler(stopSignal)))
+)
 
 export const batchWorker = jobExecutor((Type, { handler }) =>
-  Type.layerBatchWorker((_, { stopSignal }) => Effect.map(Effect.result(handler(stopSignal)), (result) => [result]), {
-    maxJobs: 1
-  })
+  Type.layerBatchWorker(
+    (_, { stopSignal }) => Effect.map(Effect.result(toFinalData(handler(stopSignal))), (result) => [result]),
+    {
+      maxJobs: 1
+    }
+  )
 )
 
 export const acceptLoop = jobExecutor((Type, { handler }) =>

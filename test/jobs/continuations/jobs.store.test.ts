@@ -67,7 +67,9 @@ storeSuite((name, backend) => {
       yield* add("good")
       yield* add("bad")
       const worker = Work.layerWorker(({ attempt, id }) =>
-        id === "good" && attempt === 2 ? Effect.succeed("done") : Effect.fail(`attempt ${attempt} failed`)
+        id === "good" && attempt === 2
+          ? Effect.succeed(Jobs.finalData("done"))
+          : Effect.fail(`attempt ${attempt} failed`)
       )
       yield* Effect.forkScoped(inOtherProcess(Layer.launch(worker)))
       const chat = yield* Chat.client({ tuid })
@@ -198,7 +200,9 @@ storeSuite((name, backend) => {
       const Unretained = Jobs.make("unretained", { data: Schema.String, retention: 0 })
       const large = "x".repeat(250_000)
       for (const id of ["stored", "returned"]) yield* add(id, large, Unretained)
-      yield* openLayer(Unretained.layerWorker(({ id }) => Effect.succeed(id === "stored" ? undefined : `${large}y`)))
+      yield* openLayer(
+        Unretained.layerWorker(({ id }) => Effect.succeed(id === "stored" ? undefined : Jobs.finalData(`${large}y`)))
+      )
       yield* until(queueLength(), (length) => length === 2)
       const lengths = (yield* received).map(({ outcome }) => outcome._tag === "Finished" && outcome.data.length)
       assert.sameMembers(lengths, [250_000, 250_001])
@@ -210,7 +214,9 @@ storeSuite((name, backend) => {
     Effect.gen(function*() {
       const largest = "x".repeat(3_990_000)
       for (const id of [1, 2, 3]) yield* add(id, largest)
-      yield* openLayer(Work.layerWorker(({ id }) => Effect.succeed(id === 1 ? largest : undefined), { concurrency: 3 }))
+      yield* openLayer(
+        Work.layerWorker(({ id }) => Effect.succeed(id === 1 ? Jobs.finalData(largest) : undefined), { concurrency: 3 })
+      )
       yield* until(queueLength(), (length) => length === 3)
     })
   )

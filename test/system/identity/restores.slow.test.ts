@@ -167,7 +167,7 @@ describe("repeating work", () => {
       const worker = Polls.layerWorker(Effect.fnUntraced(function*(job) {
         yield* charge("poll", job.idempotencyKey)
         if (job.data > 1) yield* Tenant.transact(Polls.resubmitJob(job))
-        return job.data - 1
+        return Jobs.finalData(job.data - 1)
       }))
       yield* Tenant.transact(Polls.add("poll", 3))
       yield* assertRepeats(world, 3, work("30 seconds", worker))

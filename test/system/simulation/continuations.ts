@@ -64,7 +64,9 @@ const launch = <E>(layer: Layer.Layer<never, E, Tenant.Tenant>) =>
 export const host = launch(Layer.provide(Budget.layerHost(behaviour), Budget.layerActions({ Tool: perform })))
 
 export const work = launch(
-  Generate.layerWorker(({ data }) => Effect.map(perform(data.step), (cost) => ({ ...data, cost })), { concurrency: 3 })
+  Generate.layerWorker(({ data }) => Effect.map(perform(data.step), (cost) => Jobs.finalData({ ...data, cost })), {
+    concurrency: 3
+  })
 )
 
 const persistently = Effect.retry({ times: 200, schedule: Schedule.spaced("1 second") })

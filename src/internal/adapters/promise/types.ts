@@ -4,7 +4,7 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
-import type { Job, JobType, NewJob, Parent, ParentResult, WorkerOptions } from "../../../Jobs.ts"
+import type { FinalData, Job, JobType, NewJob, Parent, ParentResult, WorkerOptions } from "../../../Jobs.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { TimerOptions } from "../../server/definition/options.ts"
 import type * as Protocol from "../../server/definition/protocol.ts"
@@ -129,8 +129,8 @@ export type JobsClient<A> =
      * Starts a worker with an `async` handler, as `layerWorker` does. It runs until its `stop`, an abort of the option `signal`,
      * or the runtime's `dispose`. Rejects with `InvalidOption` if an option is invalid.
      *
-     * A returned value replaces the job's data. If the handler throws, the attempt has failed: the `retry` schedule receives the
-     * thrown value itself, and the job's `error` has its message, its stack and its causes.
+     * The handler returns nothing, or `Jobs.finalData(data)` to replace the job's data. If it throws, the attempt has failed: the
+     * `retry` schedule receives the thrown value itself, and the job's `error` has its message, its stack and its causes.
      *
      * **Example** (An async handler)
      *
@@ -142,7 +142,7 @@ export type JobsClient<A> =
      *
      * const dgen = await DgenPromise.make(DgenTest.layer())
      * const shouts = dgen.jobs(Jobs.make("shouts", { data: Schema.String }))
-     * await shouts.work(async ({ data }) => data.toUpperCase(), { concurrency: 4 })
+     * await shouts.work(async ({ data }) => Jobs.finalData(data.toUpperCase()), { concurrency: 4 })
      *
      * await shouts.add("first", "hello")
      * const { data } = await shouts.awaitEnd("first")
@@ -151,7 +151,7 @@ export type JobsClient<A> =
      * ```
      */
     readonly work: (
-      handler: (job: Job<A>, context: HandlerContext<A>) => PromiseLike<A | void>,
+      handler: (job: Job<A>, context: HandlerContext<A>) => PromiseLike<FinalData<A> | void>,
       options?: WorkerOptions & Abortable
     ) => Promise<Worker>
     readonly add: WithOptions<JobType<A>["add"], [id: Tuple.Element, data: A]>

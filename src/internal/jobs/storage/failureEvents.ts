@@ -84,7 +84,7 @@ export const reportFailure = Effect.fnUntraced(
   }
 )
 
-/** Reports that a job has finished without its handler's result, once the transaction is durable. */
+/** Reports that a job has finished although its handler returned a value by mistake, once the transaction is durable. */
 export const reportDroppedResult = (
   { model: { type }, tx }: JobScope,
   id: Tuple.Element,
@@ -92,8 +92,7 @@ export const reportDroppedResult = (
   error: string
 ) =>
   Effect.map(Effect.context<never>(), (context) => {
-    const remedy = "Make the handler return the job's data or nothing"
-    const text = `${formatJob(type, id, row)} has finished without its result. ${remedy}`
+    const text = `${formatJob(type, id, row)} has finished, and the value that its handler returned is dropped`
     const log = logFinalFailure({ name: "DroppedResult", text, ids: annotationsOf(type, id, row), cause: error })
     tx.onCommit.push(() => {
       runForkClean(context)(log)

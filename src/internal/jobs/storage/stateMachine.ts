@@ -178,7 +178,7 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     })
   )
 
-/** Completes a successful job attempt. `error` says why it has no result. The caller updates the `finished` metric. */
+/** Completes a successful job attempt. `error` says why its value is dropped. The caller updates the `finished` metric. */
 export const finish = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -198,7 +198,7 @@ const finishWith = (
   error = ""
 ): Effect.Effect<void> => {
   const { model, tx } = jobScope
-  // The handler's value replaces the job's data. With a `resultCodec`, it goes only into the `onEnd` message.
+  // The final data replaces the job's data. With a `resultCodec`, it goes only into the `onEnd` message.
   const data = model.resultCodec === undefined ? returned : undefined
   const result = model.resultCodec === undefined ? undefined : returned
   if (row.resubmit !== undefined) {
@@ -275,6 +275,18 @@ export const failAttempt = Effect.fnUntraced(function*(
   if (after.state === "dead") yield* propagateOutcome(jobScope, id, row, { state: "dead", error, body: row.body })
   return after.state
 })
+
+/**
+ * Ends an attempt whose handler has succeeded with a result that cannot be stored. The job is dead, unless it was
+ * resubmitted with new data. After any other resubmit, the next run would lack that result, and so repeat the work.
+ */
+export const rejectResult = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  error: string
+): Effect.Effect<State> =>
+  failAttempt(jobScope, id, isSuperseded(row) ? row : { ...row, resubmit: undefined }, { error, retryAt: undefined })
 
 /**
  * Makes the reads that a failed attempt would make, in a trial transaction that only finds out what to prefetch. The

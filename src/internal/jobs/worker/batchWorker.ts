@@ -28,17 +28,18 @@ import { describeUnresolved } from "../../base/diagnostics/unresolved.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { runInChildFiber } from "../../base/telemetry/defects.ts"
+import type { FinalData } from "../definition/finalData.ts"
 import { PermanentFailure } from "../definition/retryErrors.ts"
 import type { Job } from "../storage/job.ts"
-import { describeUnawaited, UnstorableResult } from "./completer.ts"
+import { BareValue, describeUnawaited, holdsFinalData } from "./handlerResult.ts"
 
 /**
- * The result of one job in a batch. A success can carry the job's final data. A failure fails that job's attempt.
+ * The result of one job in a batch. A success holds nothing, or `finalData(data)`. A failure fails that job's attempt.
  *
  * @since 0.1.0
  * @category models
  */
-export type BatchResult<A> = Result.Result<A | void, unknown>
+export type BatchResult<A> = Result.Result<FinalData<A> | void, unknown>
 
 /** Runs a batch handler. A `void` result means that every job succeeded. */
 export type RunBatch<A, E> = (
@@ -47,7 +48,7 @@ export type RunBatch<A, E> = (
 
 interface BatchMember<A, E> {
   readonly job: Job<A>
-  readonly result: Deferred.Deferred<A | void | UnstorableResult, E>
+  readonly result: Deferred.Deferred<FinalData<A> | void | BareValue, E>
   hasLeft: boolean
 }
 
@@ -88,7 +89,7 @@ export class JobBatcher<A, E> {
   }
 
   /** Adds a job to the open batch, waits for the batch to end and returns the job's result. */
-  run(job: Job<A>, isLastAttempt: boolean): Effect.Effect<A | void | UnstorableResult, E> {
+  run(job: Job<A>, isLastAttempt: boolean): Effect.Effect<FinalData<A> | void | BareValue, E> {
     return withFinalizer((addFinalizer, { context }) => {
       const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), hasLeft: false }
       const batch = this.#openBatch ??
@@ -169,7 +170,7 @@ const toJobExit = <A, E>(
   index: number,
   count: number,
   unresolved: string | undefined
-): Exit.Exit<A | void | UnstorableResult, E> => {
+): Exit.Exit<FinalData<A> | void | BareValue, E> => {
   if (Exit.isFailure(exit)) {
     // A batch handler that interrupts itself counts as failed, so the interruption becomes a defect.
     return Exit.failCause(
@@ -178,14 +179,18 @@ const toJobExit = <A, E>(
   }
   const results = exit.value
   if (results === undefined) return Exit.void
-  const result: unknown = Array.isArray(results) && results.length === count ? results[index] : undefined
+  const hasOneForEach = Array.isArray(results) && results.length === count
+  const result: unknown = hasOneForEach ? results[index] : undefined
   if (!Result.isResult(result)) {
     if (unresolved !== undefined) return Exit.die(new PermanentFailure({ cause: describeUnawaited(unresolved) }))
-    const problem = `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
-    // Any of the jobs may be the one that has failed, so an operator must decide.
-    return Array.isArray(results) && results.some((other) => Result.isResult(other) && Result.isFailure(other))
-      ? Exit.die(new PermanentFailure({ cause: problem }))
-      : Exit.succeed(new UnstorableResult(problem))
+    const rule =
+      `a batch handler must return nothing, or one Result for each of its ${count} jobs, in the same order. ` +
+      "A success holds nothing, or Jobs.finalData(data)"
+    // Any of the jobs may be the one that has failed or has final data, so an operator must decide.
+    const hasFailure = [results].flat().some((other) => Result.isResult(other) && Result.isFailure(other))
+    return hasFailure || holdsFinalData(results)
+      ? Exit.die(new PermanentFailure({ cause: rule }))
+      : Exit.succeed(new BareValue(hasOneForEach ? result : results, rule))
   }
-  return Result.isSuccess(result) ? Exit.succeed(result.success as A | void) : Exit.fail(result.failure as E)
+  return Result.isSuccess(result) ? Exit.succeed(result.success as FinalData<A> | void) : Exit.fail(result.failure as E)
 }

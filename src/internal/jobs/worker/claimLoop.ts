@@ -145,7 +145,7 @@ export class ClaimLoop {
   constructor(claimant: Claimant) {
     const { model, runtime } = claimant
     this.#claimant = claimant
-    this.#completions = new CompletionQueue(model)
+    this.#completions = new CompletionQueue()
     this.leases = new LeaseManager(runtime, model, claimant)
     this.backoff = new ClaimBackoff(runtime.tenant)
   }

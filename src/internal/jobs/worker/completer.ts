@@ -14,20 +14,19 @@ import * as Arr from "effect/Array"
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
-import { formatCause, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
-import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { describeUnresolved } from "../../base/diagnostics/unresolved.ts"
+import { formatCause } from "../../base/diagnostics/formatError.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { WorkGate } from "../../store/tenant/workGate.ts"
 import { isConflict, isGateClosed, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
 import type { Read } from "../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { encodeData, type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
-import { findRetryError, findRolloutError, PermanentFailure } from "../definition/retryErrors.ts"
+import { type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
+import { findRetryError, findRolloutError } from "../definition/retryErrors.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { isIgnoredFailure, reportDroppedResult } from "../storage/failureEvents.ts"
 import { isLeasedWith, leasedKeys, tryLoad } from "../storage/indexes.ts"
@@ -35,12 +34,12 @@ import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { Holds } from "../storage/readyKeys.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-import { failAttempt, failWithRetry, finish, readForFailure, release } from "../storage/stateMachine.ts"
+import { failAttempt, failWithRetry, finish, readForFailure, rejectResult, release } from "../storage/stateMachine.ts"
+import { describeUnstorable, type Finish, judgeResult } from "./handlerResult.ts"
 import { estimateIdBytes, type LeasedJob } from "./leases.ts"
 
 export type HandlerOutcome =
-  /** `error` says why the handler's result is dropped, if it is. */
-  | { readonly _tag: "Finish"; readonly data: Uint8Array | undefined; readonly error?: string }
+  | Finish
   | { readonly _tag: "Fail"; readonly failure: unknown; readonly message: string; readonly isIgnored?: boolean }
   /** A failure whose retry is not left to the type's schedule. Without a delay, the job is dead. */
   | {
@@ -49,6 +48,8 @@ export type HandlerOutcome =
     readonly delayMillis: number | undefined
     readonly isIgnored?: boolean
   }
+  /** A success whose result cannot be stored. */
+  | { readonly _tag: "Reject"; readonly message: string }
   | { readonly _tag: "Release" }
 
 /** The result of a handler that has durably ended its own lease, so that the worker has nothing to write or check. */
@@ -90,37 +91,7 @@ const hasObeyedStop = (cause: Cause.Cause<unknown>): boolean =>
   Cause.hasInterruptsOnly(cause) ||
   findWrapped(cause, (value): value is Error => value === SHUTDOWN_REASON) !== undefined
 
-/** Stands in for the result of a handler that has succeeded, if that result is of no use. */
-export class UnstorableResult {
-  readonly problem: string
-  constructor(problem: string) {
-    this.problem = problem
-  }
-}
-
-/**
- * Says that a handler's result is of the `kind` "a promise", "an effect" or "a generator". Its job is dead, because
- * finishing it could lose that work, and another attempt could repeat it.
- */
-export const describeUnawaited = (kind: string): string =>
-  `the handler's result is ${kind}, whose work may not have been done. ` +
-  "Run an effect with yield*, and a promise with Effect.promise"
-
-const failPermanently = (message: string): HandlerOutcome => ({
-  _tag: "Fail",
-  failure: new PermanentFailure({ cause: message }),
-  message
-})
-
-/**
- * Ends a job whose result cannot be stored. Another attempt would repeat the side effects of a handler that has
- * succeeded, and so would whatever revives dead jobs. The job is therefore finished, unless a server has requested it
- * and expects the result (`resultCodec`).
- */
-const withoutResult = (model: JobTypeModel, problem: unknown): HandlerOutcome => {
-  const error = `the handler has succeeded, but its result cannot be stored: ${String(sanitizeThrown(problem))}`
-  return model.resultCodec === undefined ? { _tag: "Finish", data: undefined, error } : failPermanently(error)
-}
+const reject = (message: string): HandlerOutcome => ({ _tag: "Reject", message })
 
 /**
  * Returns the error that decides on the retry. A cause can have several, such as those of concurrent requests. A
@@ -151,18 +122,7 @@ export const toHandlerOutcome = (
       isIgnored: isIgnoredFailure(cause)
     }
   }
-  if (exit.value === undefined) return { _tag: "Finish", data: undefined }
-  if (isInstanceOf(exit.value, UnstorableResult)) return withoutResult(model, exit.value.problem)
-  const kind = describeUnresolved(exit.value, model.schema)
-  if (kind !== undefined) {
-    // An exit is an effect whose work has been done.
-    return Exit.isExit(exit.value) ? withoutResult(model, `it is ${kind}`) : failPermanently(describeUnawaited(kind))
-  }
-  const encoder = model.resultCodec === undefined ? model : { ...model, codec: model.resultCodec }
-  const encoded = Effect.runSyncExit(encodeData(encoder, leased.job.id, exit.value))
-  return Exit.isSuccess(encoded)
-    ? { _tag: "Finish", data: encoded.value }
-    : withoutResult(model, Cause.squash(encoded.cause))
+  return Result.getOrElse(judgeResult(model, leased.job.id, exit.value), reject)
 }
 
 const hasResult = ({ outcome }: Completion): boolean => outcome._tag === "Finish" && outcome.data !== undefined
@@ -188,13 +148,8 @@ export class CompletionQueue {
   hasFailed = false
   #waiting: Array<Completion> = []
   readonly #batchSize = new BatchSize(MAX_BATCH_JOBS)
-  readonly #model: JobTypeModel
   /** Number of further batches that are written in groups. */
   #groupedBatches = 0
-
-  constructor(model: JobTypeModel) {
-    this.#model = model
-  }
 
   get isEmpty(): boolean {
     return this.#waiting.length === 0
@@ -248,13 +203,15 @@ export class CompletionQueue {
 
   /**
    * Puts the batch of a failed transaction back. If a single job is at fault, returns its completion instead, and its
-   * lease is left to expire. If only the job's result cannot be stored, the job is completed without it, because an
-   * expiry would repeat a handler that has succeeded.
+   * lease is left to expire. If only the job's result cannot be stored, the job is dead, because an expiry
+   * would repeat a handler that has succeeded.
    */
   recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): Completion | undefined {
     const isAtFault = this.hasFailed && batch.length === 1 && isPermanentFailure(cause)
     const isRejected = isAtFault && hasResult(batch[0]!) && isUnstorable(Cause.squash(cause))
-    if (isRejected) this.#waiting.unshift({ ...batch[0]!, outcome: withoutResult(this.#model, Cause.squash(cause)) })
+    if (isRejected) {
+      this.#waiting.unshift({ ...batch[0]!, outcome: reject(describeUnstorable(Cause.squash(cause))) })
+    }
     if (!isAtFault) this.#waiting.unshift(...batch)
     if (isStoreFailure(Cause.squash(cause))) this.#waiting = this.#waiting.map(releaseIfStoreFailed)
     if (batch.length > 0) this.#batchSize.shrink(batch.length)
@@ -270,6 +227,7 @@ const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, o
     return error === undefined ? finished : Effect.andThen(reportDroppedResult(jobScope, id, row, error), finished)
   }
   if (outcome._tag === "Release") return release(jobScope, id, row)
+  if (outcome._tag === "Reject") return rejectResult(jobScope, id, row, outcome.message)
   if (outcome._tag === "Fail") {
     if (jobScope.tx.isLookAhead) return readForFailure(jobScope, id, row)
     return failWithRetry(jobScope, id, row, outcome.failure, outcome.message, outcome.isIgnored)

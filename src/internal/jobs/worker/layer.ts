@@ -208,7 +208,7 @@ const callWithBatchContext = <A, E, R>(
 /** Returns a layer that runs a worker until the layer's scope closes. */
 export const layerWorker = <A, E, R>(
   model: JobTypeModel,
-  handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
+  handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<unknown, E, R>,
   input?: WorkerOptions
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {

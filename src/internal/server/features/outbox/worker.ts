@@ -20,6 +20,7 @@ import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { describeUnresolved } from "../../../base/diagnostics/unresolved.ts"
 import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { optionalReference } from "../../../base/runtime/optionalReference.ts"
+import { finalData } from "../../../jobs/definition/finalData.ts"
 import { PermanentFailure } from "../../../jobs/definition/retryErrors.ts"
 import type { Job } from "../../../jobs/storage/job.ts"
 import type { HandlerContext } from "../../../jobs/worker/context.ts"
@@ -55,11 +56,12 @@ const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: stri
       return yield* new PermanentFailure({ cause })
     }
     const value = yield* Effect.provideService(effect, CurrentRequester, { tenant, definition, keys: { tuid } })
-    // An action without a result may end with `Effect.exit`.
-    if (resultSchema === undefined && Exit.isExit(value)) return undefined
+    const isUnresolved = describeUnresolved(value, resultSchema) !== undefined
     // A declared result is passed on as `[value]`. A promise or another value that should have been run or awaited is
-    // returned as it is, so that the job worker reports the mistake.
-    return describeUnresolved(value, resultSchema) === undefined ? resultSchema && [value] : value
+    // passed on as it is, so that the job worker reports the mistake.
+    if (resultSchema !== undefined) return finalData(isUnresolved ? value : [value])
+    // An action without a result may end with `Effect.exit`.
+    return isUnresolved && !Exit.isExit(value) ? value : undefined
   })
 }
 
