@@ -539,6 +539,17 @@ export const jobs: KeyAdmin<Tuple.Element> & {
   ) => Effect.Effect<UnstableShape<JobAdmin.JobDetail>, LookupError | JobNotFound, Transaction>
 
   /**
+   * Cancels a job like the type's own `cancel`, and returns its new state, which is `"running"` until its handler has ended.
+   *
+   * Fails with `InvalidOption` if the job is finished, is dead without a cancel or has a damaged row, and for the job types
+   * of workflows, durable actions and persisted queues.
+   */
+  readonly cancel: (
+    type: Tuple.Element,
+    id: Tuple.Element
+  ) => Effect.Effect<State, LookupError | JobNotFound, Transaction>
+
+  /**
    * Makes a pending job due immediately, or a dead job pending, and returns its new state. The job keeps its idempotency key.
    *
    * - A running or finished job is requeued only if `state` names that state. It then runs once more, with a new

@@ -72,6 +72,7 @@ export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
 export type { Continuation, JobEnd } from "./internal/jobs/definition/continuation.ts"
 export {
+  Cancelled,
   Halt,
   InvalidData,
   JobExists,
@@ -273,12 +274,46 @@ export interface JobType<in out A> {
 
   /**
    * Removes a job in any state. If the job is running, its handler is interrupted and the lease owner's next write
-   * fails with `Halt`.
+   * fails with `Halt`. To stop a job and keep its data, use `cancel`.
    *
    * A job with a damaged row can be removed too. Its index entries cannot be derived from the row, so the job remains
    * in `counts` until a later scan finds and clears them.
    */
   remove(id: Tuple.Element): Effect.Effect<void, JobNotFound, Transaction>
+
+  /**
+   * Cancels a job, and returns its new state. A cancelled job is `dead` with `isCancelled`, and keeps its data. A cancel
+   * undoes nothing that the handler has done.
+   *
+   * - A pending job is cancelled at once, and a job that has ended is unchanged.
+   * - A running job stays `running`, and counts for all limits, until its handler has ended. The handler is interrupted, and
+   *   its `signal` is aborted with `Cancelled`. If it succeeds anyway, the job is finished. `awaitEnd` says which.
+   * - An `async` handler is stopped only by its `signal`, and a batch that has started is not stopped.
+   * - The dependents that fail with this job are cancelled too, and its continuation gets `Cancelled`.
+   *
+   * A cancelled job is not logged, reported or counted as dead, and is retained like a finished job. `requeueAll` skips
+   * it, and `requeue` revives it. Fails with `JobNotFound` if the job does not exist.
+   *
+   * **Example** (Cancelling a job that has not started)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Schema } from "effect"
+   * import { Jobs, Tenant } from "effect-dgen"
+   * import { DgenTest } from "effect-dgen/testing"
+   *
+   * const Exports = Jobs.make("exports", { data: Schema.String })
+   *
+   * const program = Effect.gen(function*() {
+   *   yield* Tenant.transact(Exports.add("first", "orders.csv"))
+   *   yield* Tenant.transact(Exports.cancel("first"))
+   *   const { data, isCancelled, state } = yield* Exports.awaitEnd("first")
+   *   return [state, isCancelled, data]
+   * })
+   *
+   * await Effect.runPromise(Effect.provide(program, DgenTest.layer())) // => ["dead", true, "orders.csv"]
+   * ```
+   */
+  cancel(id: Tuple.Element): Effect.Effect<JobState, JobNotFound, Transaction>
 
   /**
    * Requests another run of a job and returns the job's new state.
@@ -400,18 +435,19 @@ export interface JobType<in out A> {
 
   /**
    * Completes the attempt as failed and returns the job's new state. The job is pending again after the `retry` delay,
-   * or dead if it has no attempts left. `error` can be a `PermanentFailure` or a `RetryAfter`.
+   * or dead if it has no attempts left or was cancelled. `error` can be a `PermanentFailure` or a `RetryAfter`.
    */
   fail(job: Job<A>, error: unknown): Effect.Effect<JobState, Halt, Transaction>
 
-  /** Returns the job to pending immediately, without counting the attempt. */
+  /** Returns the job to pending immediately, without counting the attempt. A job that was cancelled ends instead. */
   release(job: Job<A>): Effect.Effect<void, Halt, Transaction>
 
   // --- queries and dead jobs (transaction effects) ---
 
   /**
    * Returns the number of jobs in each state, and how many of the pending ones are `due` and `delayed` by this process's
-   * clock. It needs no worker, and reads at most about 1,300 counters however many jobs there are.
+   * clock. It needs no worker, and reads at most about 1,300 counters however many jobs there are. `dead` leaves out the
+   * cancelled jobs.
    *
    * The read causes no conflict, so it cannot enforce a limit. A later `add` or `addAll` of this type in the same
    * transaction is therefore a defect. Keep a limit in the state of a server, or read `snapshotCounts`.
@@ -449,7 +485,7 @@ export interface JobType<in out A> {
    *
    * - `"pending"`: jobs without a delay come first, then scheduled jobs. Each of the two groups is sorted by
    *   concurrency key, and then in claim order. Jobs that wait for dependencies come last.
-   * - `"finished"` and `"dead"`: by end time.
+   * - `"finished"` and `"dead"`: by end time. The dead jobs include the cancelled ones, which have `isCancelled`.
    * - `"running"` or no state: by id.
    *
    * With a `prefix`, the order is always by id. The list then scans the jobs with that prefix in all states, and no others.
@@ -519,8 +555,8 @@ export interface JobType<in out A> {
   }): Effect.Effect<Option.Option<Job<A>>, InvalidOption | BackendError, Tenant>
 
   /**
-   * Waits until a job is finished, dead or removed, and returns that state with the job's data. Returns immediately if
-   * the job has already ended. The wait continues through retries, and through the next run of a job that was
+   * Waits until a job is finished, dead or removed, and returns that state with the job's `data`, `error`, `attempt` and
+   * `isCancelled`. Returns immediately if the job has already ended. The wait continues through retries, and through the next run of a job that was
    * resubmitted while it was running. It has no time limit, so add `Effect.timeout` if you need one.
    * If no process has a worker for the job, a warning says so within a minute, or later if the job is not yet due.
    *
@@ -567,8 +603,8 @@ export interface JobType<in out A> {
   >
 
   /**
-   * Streams the current state of a job and then its changes, with the same guarantees as `subscribe`. The stream ends
-   * after the job is removed.
+   * Streams the current state of a job and then its changes, with the same guarantees as `subscribe`. Each has the job's
+   * `data`, `error`, `attempt` and `isCancelled`. The stream ends after the job is removed.
    */
   changes(
     id: Tuple.Element
@@ -699,6 +735,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     add: (id, data, options) => dieOnMistake(isolateAdd(model, id, options, Operations.add(model, id, data, options))),
     addAll: (jobs, defaults) => dieOnMistake(addAll(model, jobs, defaults)),
     remove: (id) => dieOnMistake(isolateById(model, id, Operations.remove(model, id))),
+    cancel: (id) => dieOnMistake(isolateById(model, id, Operations.cancel(model, id))),
     resubmit: (id, options) => dieOnMistake(isolateById(model, id, Operations.resubmit(model, id, options))),
     move: (id, changes) => dieOnMistake(isolateById(model, id, Operations.move(model, id, changes))),
     getData: (id) => dieOnMistake(isolateById(model, id, Operations.getData(model, id))),
@@ -752,6 +789,7 @@ const forOneTenantOf = <E, R>({ type }: Model.JobTypeModel, method: string, laye
  *
  * - `"Finished"`, with the job's final `data`.
  * - `"Dead"`, with the `error` of its last attempt or of its parent.
+ * - `"Cancelled"`, with the `data` that the job had saved.
  * - `"Removed"`, if the job was removed before it ended.
  *
  * **Example** (A server that learns the result of its job)

@@ -27,6 +27,22 @@ const next = (
   })
 
 jobsSuite("subscriptions", ({ live }) => {
+  live(
+    "changes and awaitEnd give the attempt, and why it has failed",
+    Effect.gen(function*() {
+      const Twice = Jobs.make("twice", { data: Data, maxAttempts: 2, retry: Schedule.forever })
+      const current = Effect.map(Stream.runHead(Twice.changes("one")), Option.getOrThrow)
+      const fail = (error: string) =>
+        Effect.flatMap(Twice.accept(), (job) => transact(Twice.fail(Option.getOrThrow(job), error)))
+      yield* transact(Twice.add("one", data(0)))
+      assert.deepInclude(yield* current, { state: "pending", attempt: 0, error: "" })
+      yield* fail("timeout")
+      assert.deepInclude(yield* current, { state: "pending", attempt: 1, error: "timeout" })
+      const [end] = yield* Effect.all([Twice.awaitEnd("one"), fail("no codec")], { concurrency: 2 })
+      assert.deepInclude(end, { state: "dead", attempt: 2, error: "no codec" })
+    })
+  )
+
   for (const where of ["the same process", "another process"] as const) {
     const inProcess = where === "the same process"
       ? <A, E, R>(effect: Effect.Effect<A, E, R>) => effect

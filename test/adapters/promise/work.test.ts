@@ -61,6 +61,27 @@ it("the retry schedule receives a thrown error itself, and the job stores its me
   expect(job!.error).toMatch(/^RangeError: mailbox is full\n.*work\.test\.ts[^]*status 552/)
 })
 
+it("a cancelled async handler can save its progress, and its job is cancelled if it throws and finished if it returns", async () => {
+  const { mails } = await setUp()
+  const reasons: Array<unknown> = []
+  let started = gate()
+  await mails.work(async ({ id }, { signal, update }) => {
+    started.resolve()
+    await aborted(signal)
+    reasons.push(signal.reason)
+    await update("checkpoint")
+    if (id === "throws") signal.throwIfAborted()
+  })
+  for (const [id, state, isCancelled] of [["throws", "dead", true], ["returns", "finished", undefined]] as const) {
+    started = gate()
+    await Promise.all([mails.add(id, "hello"), started.promise])
+    expect(await mails.cancel(id)).toBe("running")
+    const end = await mails.awaitEnd(id)
+    expect([end.state, end.isCancelled, end.data]).toEqual([state, isCancelled, "checkpoint"])
+  }
+  expect(reasons).toEqual([expect.any(Jobs.Cancelled), expect.any(Jobs.Cancelled)])
+})
+
 it("the requests of a handler are not rejected while new requests are", async () => {
   const { dgen, mails } = await setUp()
   const { waitingRequests } = await dgen.run(CurrentTenant)

@@ -88,6 +88,7 @@ const populated = Effect.runPromise(Effect.gen(function*() {
       Reports.add(7, SECRET.repeat(20_000), { priority: -100, delay: "1 hour" }),
       Reports.add("y".repeat(3_000), SECRET, { priority: 3, concurrencyKey: SECRET }),
       Jobs.make("reminders", { data: Schema.Null }).add(1, null, { delay: "1 hour", concurrencyKey: SECRET }),
+      Effect.andThen(Reports.add("cancelled", SECRET), Reports.cancel("cancelled")),
       Transaction.set([SECRET], Uint8Array.of(1))
     ]))
     // A claim holds the paused key, and none follows after the pause has ended.
@@ -183,12 +184,14 @@ describe("the SQL views", () => {
         { workflow: "Flow", oldest_due_at: null }
       ])
       const types = (yield* Tenant.transact(Admin.jobs.types())).items
+      assert.isTrue(types.some(({ cancelled }) => cancelled === 1))
       assert.isTrue(types.some(({ action }) => action?.waiting === 2))
       yield* assertView(
         "job_counts",
-        types.map(({ counts: { delayed: _delayed, due: _due, ...counts }, oldestDueAt, type }) => ({
+        types.map(({ cancelled = 0, counts: { delayed: _delayed, due: _due, ...counts }, oldestDueAt, type }) => ({
           type: plain(type),
           ...counts,
+          cancelled,
           oldest_due_at: millis(oldestDueAt)
         }))
       )

@@ -80,6 +80,28 @@ storeSuite((name, backend) => {
   )
 
   test(
+    "a cancelled job and its dependent send their data, in a message that an older release reads as a removal",
+    Effect.gen(function*() {
+      yield* add("parent")
+      yield* transact(Work.add("child", "waiting", { onEnd, dependsOn: { job: Work, id: "parent" } }))
+      const job = yield* accept()
+      yield* transact(Effect.all([Work.cancel("parent"), Work.update(job, "checkpoint")]))
+      assert.strictEqual(yield* queueLength(), 0)
+      yield* transact(Work.release(job))
+      const ends = yield* received
+      assert.deepStrictEqual(ends, [
+        { id: "parent", outcome: { _tag: "Cancelled", data: "checkpoint" } },
+        { id: "child", outcome: { _tag: "Cancelled", data: "waiting" } }
+      ])
+      const stored = yield* Schema.encodeEffect(Jobs.Ended(Schema.String))(ends[0]!)
+      assert.deepNestedInclude(stored, { outcome: { _tag: "Removed", data: "checkpoint" } })
+      // A schema that accepts any data must not turn a removal into a cancel.
+      const decode = Schema.decodeUnknownEffect(Schema.toCodecJson(Jobs.Ended(Schema.Unknown)))
+      assert.deepStrictEqual((yield* decode({ id: "a", outcome: { _tag: "Removed" } })).outcome, { _tag: "Removed" })
+    })
+  )
+
+  test(
     "a batch worker sends the continuation of each job, although the queue is full",
     Effect.gen(function*() {
       yield* transact(Chat.castTx("Other", undefined, { tuid }))
@@ -338,6 +360,12 @@ storeSuite((name, backend) => {
         { tuid: ["Vault"] }
       )
       yield* until(vault.state, (length) => length === 7)
+
+      const onEnd = Vault.continuation("Ended", { tuid: ["stopped"] })
+      yield* transact(Effect.andThen(Logins.add(2, { token: Redacted.make("hunter2") }, { onEnd }), Logins.cancel(2)))
+      const cancelled = JSON.stringify(yield* transact(Admin.servers.queue("Vault", ["stopped"], { values: true })))
+      assert.include(cancelled, "token")
+      assert.notInclude(cancelled, "hunter2")
     })
   )
 

@@ -4,6 +4,8 @@ import { Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant, Trans
 import { StateError } from "effect-dgen/StateCodec"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { ElementSchema } from "../../../src/internal/base/encoding/tuple/schema.ts"
+import { CancelCounts, CancelledJobs } from "../../../src/internal/jobs/storage/cancelHints.ts"
 import { FailingJobs } from "../../../src/internal/jobs/storage/failingJobs.ts"
 import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
@@ -27,6 +29,16 @@ export const transact = flow(Tenant.transact, inNewBlock)
 
 export const PATH = ["format"]
 
+/** `Jobs.Ended(Schema.String)` without `Cancelled`. A manifest describes its payloads, which are no part of the format. */
+const JobEnded = Schema.Struct({
+  id: ElementSchema,
+  outcome: Schema.Union([
+    Schema.TaggedStruct("Finished", { data: Schema.String }),
+    Schema.TaggedStruct("Dead", { error: Schema.String }),
+    Schema.TaggedStruct("Removed", {})
+  ])
+}) as Schema.Codec<Jobs.JobEnd<string>, unknown>
+
 /** Long enough to be stored in two chunks. */
 export const LARGE = "x".repeat(100_000)
 
@@ -48,7 +60,7 @@ export class Order extends DgenServer.Service<Order>()("Order", {
     Audit: DgenServer.cast({ locks: true }),
     Confirm: DgenServer.cast({ payload: Schema.Array(Schema.String) }),
     Sent: DgenServer.cast({ payload: DgenServer.ActionEnded() }),
-    Ended: DgenServer.cast({ payload: Jobs.Ended(Schema.String) }),
+    Ended: DgenServer.cast({ payload: JobEnded }),
     CheckedOut: DgenServer.cast({
       payload: DgenWorkflow.Ended({ successSchema: Schema.Int, errorSchema: Schema.Never })
     }),
@@ -182,7 +194,14 @@ const jobs = Effect.gen(function*() {
       FailingJobs.in(tx.prefix, ["emails"]).set(tx, ["retrying"], { sinceMillis: tx.timeMillis, error: "refused" })
     )
   )
-  yield* transact(Effect.andThen(Emails.fail(yield* accept(Emails), "refused"), markAsFailing))
+  // A real cancel would change the rows of other tables. These are the hints of a job that is gone.
+  const leaveCancelHints = withAttempt((tx) =>
+    Effect.sync(() => {
+      CancelledJobs.in(tx.prefix, ["cancels"]).set(tx, [tx.timeMillis, "removed"], null)
+      CancelCounts.in(tx.prefix, ["cancels"]).add(tx, ["entries"], 1)
+    })
+  )
+  yield* transact(Effect.all([Emails.fail(yield* accept(Emails), "refused"), markAsFailing, leaveCancelHints]))
   yield* transact(Emails.add("running", "hello"))
   yield* accept(Emails)
   yield* transact(Emails.resubmit("running", { data: "again" }))

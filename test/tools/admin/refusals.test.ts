@@ -1,7 +1,7 @@
 /** Tests that Admin refuses a change that would repeat, lose or strand work. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schedule, Schema } from "effect"
-import { Admin, DgenServer, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant, type Tuple } from "effect-dgen"
 import { jobTypeOf } from "../../../src/internal/workflows/storage/stateMachine.ts"
 import * as Projections from "../../server/extensions/projections/feed.ts"
 import { makeTests, until } from "../../server/support.ts"
@@ -61,6 +61,26 @@ describe("refused changes", () => {
       const type = jobTypeOf("Flow")
       assert.include(yield* refusalOf(transact(Admin.jobs.remove(type, executionId))), "belongs to a workflow")
       assert.include(yield* refusalOf(Admin.jobs.removeAll(type)), "belongs to a workflow")
+    })
+  )
+
+  test(
+    "the jobs of workflows, durable actions and persisted queues cannot be cancelled, nor can a job that has ended",
+    Effect.gen(function*() {
+      const cancel = (type: Tuple.Element, id: string) => refusalOf(transact(Admin.jobs.cancel(type, id)))
+      const { executionId } = yield* transact(DgenWorkflow.startTx(Flow, { n: 1 }))
+      assert.include(yield* cancel(jobTypeOf("Flow"), executionId), "belongs to a workflow")
+      const owners = {
+        "a durable action": ["effect-dgen/durable", "Note", "Mail"],
+        "a persisted queue": ["PersistedQueue", "q"]
+      }
+      for (const [owner, type] of Object.entries(owners)) {
+        yield* transact(Jobs.make(type, { data: Schema.Null }).add("a", null))
+        assert.include(yield* cancel(type, "a"), `belongs to ${owner}`)
+      }
+      yield* seedJobs()
+      assert.include(yield* cancel("letters", "ends"), "is already finished")
+      assert.include(yield* cancel("letters", "dies"), "is already dead")
     })
   )
 

@@ -1,7 +1,7 @@
 /** The CLI selects one customer's jobs, and says when the tenant's pause keeps them from running. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema } from "effect"
-import { DgenServer, SqliteBackend, Tenant } from "effect-dgen"
+import { DgenServer, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { Deliveries, failDeliveries } from "../dashboard/ticket.ts"
@@ -32,6 +32,23 @@ it.live("the CLI finds, requeues and removes only the jobs with a prefix, and sh
     for (const command of ["jobs types", "tenants stats", "jobs keys deliveries"]) {
       assert.match(yield* cli(command), /DUE +DELAYED +RUNNING.*\n.* 2 +0 +0 .*(tenant paused|the tenant's pause)/)
     }
+  }).pipe(Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])]))
+})
+
+it.live("the CLI cancels a job, shows it as cancelled, and does not requeue it with the dead jobs", () => {
+  const filename = path.join(temporaryFolder(), "cancels.db")
+  const cli = (command: string) =>
+    run([...command.split(" "), "--tenant", "app", "--store", `sqlite:${filename}`], { write: () => true })
+  const Copies = Jobs.make("copies", { data: Schema.Null })
+  return Effect.gen(function*() {
+    yield* Tenant.transact(Effect.all([Copies.add("running", null), Copies.add("waiting", null)]))
+    yield* Copies.accept()
+    assert.include(yield* cli("jobs cancel copies running"), "to stop")
+    assert.strictEqual(yield* cli("jobs cancel copies waiting"), `Cancelled the job "waiting".\n`)
+    assert.match(yield* cli("jobs list copies"), /"running" +cancelling .*\n"waiting" +cancelled /)
+    assert.match(yield* cli("jobs get copies waiting"), /state:? +cancelled/)
+    assert.match(yield* cli("jobs types"), /DEAD +CANCELLED.*\n"copies" +0 +0 +1 +0 +0 +1 /)
+    assert.include(yield* cli("jobs requeue-all copies"), "Requeued 0 jobs.")
   }).pipe(Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])]))
 })
 

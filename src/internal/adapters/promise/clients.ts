@@ -27,6 +27,7 @@ import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import { isPlainObject } from "../../base/platform/realms.ts"
 import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
 import { getModel, requireOptions } from "../../jobs/definition/model.ts"
+import { markUnstoppable } from "../../jobs/worker/context.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import type * as Erased from "../../server/definition/types/erased.ts"
 import { checkInterruptedId, isExecutionId, parseToken } from "../../workflows/client/deferredTokens.ts"
@@ -122,7 +123,10 @@ const makeWork = (bridge: Bridge, type: Jobs.JobType<any>): JobsClient<any>["wor
     (job, context) =>
       Effect.flatMap(
         CurrentWork,
-        (work) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context, work), catch: identity }))
+        (work) => {
+          markUnstoppable(context)
+          return Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context, work), catch: identity }))
+        }
       ),
     workerOptions
   )
@@ -137,7 +141,7 @@ export const makeJobsClient = (bridge: Bridge, type: any): JobsClient<any> => {
   // Each number is the position of a member's options. The Effect versions of these members take none, so any option
   // other than `signal` is rejected here.
   const reads = { getData: 1, getState: 1, counts: 0, getLimits: 1, isPaused: 0 }
-  const writes = { remove: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
+  const writes = { cancel: 1, remove: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
   return {
     work: makeWork(bridge, type),
     ...convert({ ...reads, ...writes }, (invoke, options): Promise<any> => {

@@ -79,6 +79,9 @@ export interface HandlerContext<A> {
   /**
    * Aborted when the job is removed, its lease is lost or the `shutdownGrace` has passed. Pass it to `fetch` and to other
    * slow calls. Nothing can stop a handler that ignores it: its result is dropped, and it can overlap the next attempt.
+   *
+   * A cancel aborts it too, with the reason `Jobs.Cancelled`, but the handler then keeps its job. If it throws, the job is
+   * cancelled, and if it returns, the job is finished.
    */
   readonly signal: AbortSignal
   /**
@@ -123,7 +126,7 @@ export type JobsClient<A> =
       JobType<A>[K]
     >
   }
-  & { readonly [K in "setLimits" | "getLimits" | "pause" | "resume" | "isPaused"]: Method<JobType<A>[K]> }
+  & { readonly [K in "cancel" | "setLimits" | "getLimits" | "pause" | "resume" | "isPaused"]: Method<JobType<A>[K]> }
   & {
     /**
      * Starts a worker with an `async` handler, as `layerWorker` does. It runs until its `stop`, an abort of the option `signal`,

@@ -72,7 +72,7 @@ export const getContinuationSource = (value: unknown): ContinuationSource | unde
   Predicate.hasProperty(value, ContinuationTypeId) ? value[ContinuationTypeId] as ContinuationSource : undefined
 
 /**
- * The end of a job with data of type `A`. `data` is the job's final data, and `error` describes its last failure.
+ * The end of a job with data of type `A`. `data` is the data with which the job has ended, and `error` describes its last failure.
  *
  * @since 0.1.0
  * @category models
@@ -82,6 +82,7 @@ export interface JobEnd<out A> {
   readonly outcome:
     | { readonly _tag: "Finished"; readonly data: A }
     | { readonly _tag: "Dead"; readonly error: string }
+    | { readonly _tag: "Cancelled"; readonly data: A }
     | { readonly _tag: "Removed" }
 }
 
@@ -113,6 +114,8 @@ export const jobEndSchema = (data: PureSchema): Schema.Codec<JobEnd<any>, unknow
     outcome: Schema.Union([
       Schema.TaggedStruct("Finished", { data: requireSchema("Jobs.Ended", data) }),
       Dead,
+      // An older release knows no cancel, and would reject another tag. It ignores the data, and reads a removal.
+      Schema.Struct({ _tag: Schema.Literal("Removed").transform("Cancelled"), data }),
       Schema.TaggedStruct("Removed", {})
     ])
   })

@@ -77,6 +77,19 @@ export class Halt extends Schema.TaggedError<Halt>("effect-dgen/Jobs/Halt")("Hal
 }
 
 /**
+ * The `reason` of a handler's `signal` after `cancel`. The handler keeps the job until it ends, and can still save its
+ * progress with `update`.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class Cancelled extends Schema.TaggedError<Cancelled>("effect-dgen/Jobs/Cancelled")("Cancelled", jobFields) {
+  override get message(): string {
+    return `${formatJob(this)} was cancelled. Stop working on the job`
+  }
+}
+
+/**
  * The data does not match the schema of the job type. Nothing was written.
  *
  * @since 0.1.0

@@ -142,7 +142,7 @@ const watchKey = (name: string, about: string) =>
 
 export const PendingWatch = watchKey("pending", "Changes when a job becomes claimable.")
 export const ChangedWatch = watchKey("changed", "Changes when a job's state or data changes.")
-export const RevokedWatch = watchKey("revoked", "Changes when a lease is revoked.")
+export const RevokedWatch = watchKey("revoked", "Changes when a lease is revoked or a running job is cancelled.")
 export const SchedulesWatch = watchKey("schedules", "Changes when an admin operation changes a schedule.")
 
 /** The names of the tables `JobRows` and `Leases`, which `storage/row.ts` and `storage/leaseRecords.ts` declare. */

@@ -1,7 +1,8 @@
 /**
  * The cleaner removes finished and dead jobs after their retention, so that the store does not grow without bound. If
  * the cleaners of all processes simply took the oldest jobs, they would read the same ones, and all but one would
- * conflict. They therefore divide the work.
+ * conflict. They therefore divide the work. It skips the cancelled ones among the dead jobs, which `cancelledJobs.ts`
+ * removes.
  *
  * Owner: its caller, which is usually a task that a type's maintenance loop starts (`rescuer.ts`). Every process may run
  * one. Its transactions have the work class `cleanup`, which yields to other work.
@@ -34,9 +35,18 @@ import { transactReportingFailures } from "../../store/transaction/retries/retry
 import { withAttempt } from "../../store/transaction/service.ts"
 import { Ended, type JobKeys, JobType } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
-import { type IndexEntry, prefetchRows, readEnded, tryLoad } from "../storage/indexes.ts"
+import { hasEndedCancelled } from "../storage/cancelHints.ts"
+import {
+  findOldestDead,
+  type IndexEntry,
+  isCurrentIndexKey,
+  prefetchRows,
+  readEnded,
+  tryLoad
+} from "../storage/indexes.ts"
 import { readRetention } from "../storage/manifest.ts"
 import { removeEnded } from "../storage/removal.ts"
+import { cleanCancelled } from "./cancelledJobs.ts"
 import { processEntries, sweep, type SweepBatch } from "./sweep.ts"
 import { JobTypeRuntime } from "./typeRuntime.ts"
 
@@ -73,10 +83,11 @@ export const nextRemovalTime = (
 ): Effect.Effect<number> => {
   const retentionMillis = getRetentionMillis(model, state)
   if (retentionMillis === Infinity) return Effect.succeed(Infinity)
-  return Effect.map(
-    readEnded({ keys, tx }, state, { limit: 1, snapshot: true }),
-    ([oldest]) => (oldest?.endedAt ?? Infinity) + retentionMillis
-  )
+  // Cancelled jobs are retained like finished ones, so they can outlast the dead jobs around them.
+  const readOldest = state === "dead" && retentionMillis < model.retentionMillis
+    ? findOldestDead({ keys, tx })
+    : Effect.map(readEnded({ keys, tx }, state, { limit: 1, snapshot: true }), ([oldest]) => oldest)
+  return Effect.map(readOldest, (oldest) => (oldest?.endedAt ?? Infinity) + retentionMillis)
 }
 
 interface RangeRequest {
@@ -148,7 +159,10 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState, range: Tuple.Key
       jobScope,
       entries,
       skip,
-      (id, row, entry) => removeEnded(jobScope, id, row, entry, state)
+      (id, row, entry) =>
+        row !== undefined && hasEndedCancelled(row) && isCurrentIndexKey(jobScope.keys, id, row, entry)
+          ? Effect.succeed("skip")
+          : removeEnded(jobScope, id, row, entry, state)
     )
   })
 
@@ -204,7 +218,7 @@ export const clean = Effect.fnUntraced(function*(
 }, Effect.provideService(CurrentWorkClass, "cleanup"))
 
 /**
- * Removes the finished jobs whose retention has ended, for code without the type's definition. It does not share the
+ * Removes the finished and cancelled jobs whose retention has ended, for code without the type's definition. It does not share the
  * type's runtime, whose maintenance loop could otherwise adopt the default options of `model`. A backlog can take hours,
  * so the removal ends as soon as a worker has stored a longer retention.
  */
@@ -212,4 +226,5 @@ export const removeExpired = Effect.fnUntraced(function*(tenant: TenantRuntime, 
   const mayRemove = (tx: Attempt) =>
     Effect.map(readRetention(tx, model.type), (storedMillis = 0) => storedMillis <= model.retentionMillis)
   yield* clean(new JobTypeRuntime(tenant, yield* Effect.scope, model), model, "finished", constVoid, mayRemove)
+  yield* cleanCancelled(tenant, model, mayRemove)
 }, Effect.scoped)

@@ -57,6 +57,7 @@ import { lookAheadOfJobs } from "../storage/lookAheadOfJobs.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { expire, readForFailure } from "../storage/stateMachine.ts"
+import { cleanCancelled, nextCancelledCleaning } from "./cancelledJobs.ts"
 import { clean, ENDED_STATES, nextRemovalTime } from "./cleaner.ts"
 import { cleanKeys, readKeyWork } from "./keyCleaner.ts"
 import { processEntries, sweep, type SweepBatch } from "./sweep.ts"
@@ -129,6 +130,7 @@ const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
         Heartbeats.of(keys).range(tx, { limit: 1, reverse: true, snapshot: true }),
         hasUnresolvedOutcomes({ tx, keys }),
         readKeyWork({ tx, keys }),
+        nextCancelledCleaning({ model, tx, keys }),
         ...ENDED_STATES.map((state) => nextRemovalTime(tx, keys, model, state))
       ])
     return {
@@ -260,11 +262,12 @@ export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime,
       allReads([
         updateCheckpoint({ model, tx, keys }, rescuedStamp),
         readKeyWork({ tx, keys }),
+        Effect.map(nextCancelledCleaning({ model, tx, keys }), (millis) => millis < tx.timeMillis),
         ...ENDED_STATES.map((state) =>
           Effect.map(nextRemovalTime(tx, keys, model, state), (millis) => millis < tx.timeMillis)
         )
       ]))
-  const [checkpoint, keyWork, ...hasExpired] = yield* update()
+  const [checkpoint, keyWork, hasCancelledWork, ...hasExpired] = yield* update()
   if (checkpoint?.isExpired) {
     yield* sweep(runtime, model, rescueBatch(runtime, checkpoint, checkpoint.stamp))
     return yield* Effect.as(update(checkpoint.stamp), NOW)
@@ -273,6 +276,7 @@ export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime,
   for (const state of ENDED_STATES.filter((_, index) => hasExpired[index])) {
     yield* clean(runtime, model, state)
   }
+  if (hasCancelledWork) yield* cleanCancelled(tenant, model)
   // The cleaner in the background may have taken some of the jobs.
   return tenant.tasks.isRunning(taskKey(runtime, JOB_CLEANER)) ? NOW : checkpoint?.expiryMillis ?? Infinity
 })
@@ -323,7 +327,8 @@ const runIteration = Effect.fnUntraced(function*(
   }
   if (nextRemovalAt <= now) {
     const cleanState = (ended: "finished" | "dead") => clean(runtime, runtime.activeModel, ended, onStoreFailure)
-    yield* startCleaner(runtime, JOB_CLEANER, Effect.forEach(ENDED_STATES, cleanState))
+    const cancelled = Effect.suspend(() => cleanCancelled(tenant, runtime.activeModel))
+    yield* startCleaner(runtime, JOB_CLEANER, Effect.andThen(cancelled, Effect.forEach(ENDED_STATES, cleanState)))
   }
   yield* startCleaner(runtime, "the cleaner of concurrency keys", cleanKeys(runtime, model, status.keyWork, now))
   const nextCleaningAt = Math.min(nextRemovalAt, status.keyWork.nextExpiryAt)

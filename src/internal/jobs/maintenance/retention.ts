@@ -9,7 +9,7 @@
  * Owner: the tenant layer, from its first worker, `accept`, host or started server. A layer that only adds jobs or runs
  * tools deletes nothing. A workflow engine owns a second sweeper, because the job of an execution expires with its rows.
  *
- * 1. Only the stored retention removes a job, and only a finished one. A type that has stored none keeps its jobs.
+ * 1. Only the stored retention removes a job, and only a finished or cancelled one. A type that has stored none keeps its jobs.
  * 2. A worker stores its retention when it starts, and each pass in its process only raises the stored value to it. A
  *    process of the earlier version therefore cannot undo a deployment that has raised the retention.
  * 3. A type is left to its workers while any is registered. An earlier version that restarts during a deployment can
@@ -23,6 +23,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { ensureRemovalGauge } from "../../store/monitoring/removalGauge.ts"
 import { hasLostRoles, readRegistered } from "../../store/processes/processHeartbeat.ts"
 import { addIdleCheck, type DueCheck } from "../../store/tenant/idleChecks.ts"
@@ -35,6 +36,7 @@ import { elementToMapKey, genericModel, getJobKeys, type JobTypeModel } from "..
 import { labelsOfType } from "../definition/typeNames.ts"
 import { extendRetention, readRetention } from "../storage/manifest.ts"
 import { listTypes } from "../storage/typeFamilies.ts"
+import { nextCancelledCleaning } from "./cancelledJobs.ts"
 import { nextRemovalTime, removeExpired } from "./cleaner.ts"
 import { jobRemovals } from "./nextRemovals.ts"
 
@@ -77,8 +79,13 @@ const readWorkerTypes = Effect.fnUntraced(function*(tx: Attempt) {
 /** Returns the model with which a type's finished jobs are removed, and when the next one expires. */
 const readNextRemoval = Effect.fnUntraced(function*(tx: Attempt, sweeper: RetentionSweeper, type: Tuple.Element) {
   const model = { ...genericModel(type), ...sweeper.optionsOf(type, yield* readRetention(tx, type)) }
+  const keys = getJobKeys(tx.prefix, type)
+  const times = yield* allReads([
+    nextRemovalTime(tx, keys, model, "finished"),
+    nextCancelledCleaning({ model, tx, keys })
+  ])
   // The removal excludes the millisecond in which the retention ends.
-  return { model, dueAt: 1 + (yield* nextRemovalTime(tx, getJobKeys(tx.prefix, type), model, "finished")) }
+  return { model, dueAt: 1 + Math.min(...times) }
 })
 
 /** Returns the time at which the next pass is needed. */

@@ -21,7 +21,7 @@ interface IndexEntry {
   readonly id: Tuple.Element | undefined
 }
 
-/** Runs `use` for the job of each entry, until the transaction's budget is exhausted. */
+/** Runs `use` for the job of each entry, until the transaction's budget is exhausted. `"skip"` leaves the entry. */
 export const processEntries = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   jobScope: JobScope,
@@ -44,7 +44,7 @@ export const processEntries = Effect.fnUntraced(function*(
       skip++
       continue
     }
-    yield* use(id, row, key, budget)
+    if ((yield* use(id, row, key, budget)) === "skip") skip++
     budget.recordJob(row?.parents?.count ?? 0)
     if (budget.isExhausted) break
   }

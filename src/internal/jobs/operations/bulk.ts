@@ -37,6 +37,7 @@ import {
   withJobScope
 } from "../definition/model.ts"
 import { BatchBudget, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
+import { hasEndedCancelled } from "../storage/cancelHints.ts"
 import { prefetchData, tryLoad } from "../storage/indexes.ts"
 import { lookAheadOfJobs } from "../storage/lookAheadOfJobs.ts"
 import { Dependents, hasEnded, type ParentRef, readParents } from "../storage/parents.ts"
@@ -329,7 +330,7 @@ export const removeAll = (model: JobTypeModel, options: Selection = {}) =>
 /** Requeues all matching jobs and returns their number. The default `state` is `"dead"`. */
 export const requeueAll = (model: JobTypeModel, options: Selection = {}, requeueJob: ChangeJob = requeue) =>
   applyToAll(model, options, ["dead"], ["dead", "finished"], {
-    apply: requeueJob,
+    apply: (jobScope, id, row) => hasEndedCancelled(row) ? Effect.succeed(false) : requeueJob(jobScope, id, row),
     prefetch: prefetchSchedules,
     readRelatives: readUnfinishedParents,
     followsUnselected: false

@@ -14,6 +14,7 @@ import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
 import * as Options from "../../base/options/options.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import type * as Table from "../../store/table/table.ts"
 import type { UndecodableData } from "../definition/errors.ts"
 import { type JobKeys, type State, STATES, Transitions } from "../definition/layout.ts"
@@ -31,6 +32,7 @@ import {
   withJobScope
 } from "../definition/model.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
+import { countCancelled } from "../storage/cancelHints.ts"
 import { sumTransitions } from "../storage/counts.ts"
 import { countDelayed } from "../storage/delayCounts.ts"
 import {
@@ -67,7 +69,8 @@ const MAX_SCANNED_ROWS = 10_000
 const ROWS_PER_READ = 250
 
 /**
- * The number of jobs in each state. Each pending job is also either `due` or `delayed`.
+ * The number of jobs in each state. Each pending job is also either `due` or `delayed`. `dead` leaves out the cancelled
+ * jobs.
  *
  * @since 0.1.0
  * @category models
@@ -81,6 +84,7 @@ export type Counts = { readonly [S in State]: number } & {
 
 /**
  * Counts the jobs in each state from the stored counters of state changes: those that entered it minus those that left.
+ * Unlike in `counts`, `dead` includes the cancelled jobs.
  */
 export const countStates = jobOperation(Effect.fnUntraced(function*({ keys, tx }) {
   const rows = yield* Transitions.of(keys).range(tx, { snapshot: true })
@@ -93,11 +97,11 @@ export const countStates = jobOperation(Effect.fnUntraced(function*({ keys, tx }
 export const counts = (model: JobTypeModel) =>
   Effect.zipWith(
     countStates(model),
-    withJobScope(model, countDelayed),
-    ({ pending, ...others }, count): Counts => {
+    withJobScope(model, (jobScope) => allReads([countDelayed(jobScope), countCancelled(jobScope)])),
+    ({ dead, pending, ...others }, [count, cancelled]): Counts => {
       // Processes whose clocks differ disagree about the jobs that are about to be due.
       const delayed = Math.max(0, Math.min(count, pending))
-      return { pending, due: pending - delayed, delayed, ...others }
+      return { pending, due: pending - delayed, delayed, ...others, dead: dead - cancelled }
     },
     { concurrent: true }
   )
@@ -116,6 +120,8 @@ export const runs = jobOperation(Effect.fnUntraced(function*({ keys, tx }) {
 export interface ListedJob<out A> {
   readonly id: Tuple.Element
   readonly state: State
+  /** Present if a dead job was cancelled, or if a running job was cancelled and its handler has not ended yet. */
+  readonly isCancelled?: true
   /** The decoded data, or the decoding error. */
   readonly data: Result.Result<A, UndecodableData>
   /** Number of attempts that started since the job was added, resubmitted or requeued. */
@@ -302,6 +308,7 @@ export const toListedJob = (model: JobTypeModel, { data, id, row }: Omit<StoredJ
 /** Returns the fields of a listed job that come from its row. */
 export const toJobStatus = (row: StoredJobRow): Omit<ListedJob<never>, "id" | "data"> => ({
   state: row.state,
+  ...row.cancel === "job" && { isCancelled: true },
   attempts: row.attempts,
   priority: row.priority,
   concurrencyKey: row.concurrencyKey,

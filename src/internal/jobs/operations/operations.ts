@@ -54,6 +54,7 @@ import {
   withJobScope
 } from "../definition/model.ts"
 import { findRetryError } from "../definition/retryErrors.ts"
+import { labelsOfType } from "../definition/typeNames.ts"
 import { currentOrder } from "../storage/commitOrder.ts"
 import { resolveContinuation, sendRemoval } from "../storage/continuations.ts"
 import { addDependentJob, loadParentRows } from "../storage/dependents.ts"
@@ -361,6 +362,20 @@ export const requeue = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tu
   return yield* StateMachine.requeue(jobScope, id, row)
 }))
 
+/** The library's own job types have other ways to stop, which also end what the job belongs to. */
+const CANCEL_ALTERNATIVES = {
+  workflow: "belongs to a workflow. Interrupt the execution instead, as with `workflows interrupt`",
+  action: "belongs to a durable action, whose server expects its result. Remove the job instead, as with `jobs remove`",
+  queue: "belongs to a persisted queue, which has no cancel. Remove the job instead, as with `jobs remove`"
+}
+
+export const cancel = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element) {
+  const { model } = jobScope
+  const { kind } = labelsOfType(model.type)
+  if (kind !== "job") return yield* invalidOption(model, "type", CANCEL_ALTERNATIVES[kind])
+  return yield* StateMachine.cancel(jobScope, id, yield* Indexes.requireRow(jobScope, id))
+}))
+
 export const getState = jobOperation((jobScope, id: Tuple.Element) =>
   Effect.map(Indexes.requireRow(jobScope, id), (row) => row.state)
 )
@@ -448,7 +463,7 @@ export const resubmitJob = leaseOperation(Effect.fnUntraced(function*(lease, inp
   const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt, lease.tx.timeMillis)
   StateMachine.renew(lease, job.id, row)
   const identity = deriveIdentity(row.identity, "next run")
-  const updated = yield* StateMachine.resubmit(lease, job.id, row, { scheduledAt, identity })
+  const updated = yield* StateMachine.resubmit(lease, job.id, row, { scheduledAt, identity, isByOwner: true })
   return makeJob<any>(model.type, job.id, token, updated, job.data)
 }))
 

@@ -28,6 +28,8 @@ export interface JobEnding {
   readonly error: string
   readonly body: JobBody
   readonly result?: Uint8Array | undefined
+  /** Whether a dead job was cancelled. */
+  readonly isCancelled?: boolean | undefined
 }
 
 /**
@@ -73,9 +75,9 @@ const enqueue = (
   { model, tx }: JobScope,
   id: Tuple.Element,
   { earlierEnds, identity, onEnd, trace }: ContinuationFields,
-  outcome: Result.Result<unknown, string>
+  outcome: Result.Result<unknown, string>,
+  ifUnstorable: End["ifUnstorable"] = (problem) => dead(`the job finished, but its data cannot be sent: ${problem}`)
 ): Effect.Effect<void> => {
-  const ifUnstorable = (problem: string) => dead(`the job finished, but its data cannot be sent: ${problem}`)
   pushContinuation(tx, onEnd!, {
     identity: deriveIdentity(identity, "end", earlierEnds),
     subject: { id: encodeId(id) },
@@ -100,11 +102,11 @@ export const sendContinuation = (
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  { body, error, result, state }: JobEnding
+  { body, error, isCancelled, result, state }: JobEnding
 ): Effect.Effect<void> => {
   if (row.onEnd === undefined) return Effect.void
   if (state === "removed") return sendRemoval(jobScope, id, row)
-  if (state === "dead") return enqueue(jobScope, id, row, Result.succeed(dead(error)))
+  if (state === "dead" && !isCancelled) return enqueue(jobScope, id, row, Result.succeed(dead(error)))
   // A job with a requester is a durable action: a side effect that this server has asked for. It reports its handler's
   // value instead of its data.
   if (row.requester !== undefined) {
@@ -113,7 +115,13 @@ export const sendContinuation = (
   }
   return Effect.flatMap(
     readData(jobScope.tx, jobScope.keys, id, { ...row, body }),
-    ({ data }) => enqueue(jobScope, id, row, Result.map(unpackValue(data), (data) => ({ _tag: "Finished", data })))
+    ({ data }) => {
+      const withData = (_tag: string) => Result.map(unpackValue(data), (data) => ({ _tag, data }))
+      // A cancel is stored as a removal with data, which `Jobs.Ended` decodes as `Cancelled`.
+      return isCancelled
+        ? enqueue(jobScope, id, row, withData("Removed"), () => REMOVED)
+        : enqueue(jobScope, id, row, withData("Finished"))
+    }
   )
 }
 

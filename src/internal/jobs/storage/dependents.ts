@@ -34,13 +34,15 @@ import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId } from "../definition/layout.ts"
 import { elementToMapKey, genericJobScope, type JobScope, loopOptions, sameElement } from "../definition/model.ts"
 import { MAX_BATCH_BYTES, runBatches } from "./batchLimits.ts"
+import { hasEndedCancelled, prepareHints } from "./cancelHints.ts"
 import { currentOrder } from "./commitOrder.ts"
 import { type JobEnding, sendContinuation } from "./continuations.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { isWaiting, loadWithoutLease, tryLoad, writeJob } from "./indexes.ts"
-import { formatParentFailure } from "./parentFailure.ts"
+import { type ParentFailure, toParentFailure } from "./parentFailure.ts"
 import {
+  deadOutcome,
   Dependents,
   DependentsIds,
   hasEnded,
@@ -91,7 +93,12 @@ const linkToParent = Effect.fnUntraced(
     const jobScope = genericJobScope(child.tx, parent.type)
     const { addedAt, body, error, state } = row
     if (hasEnded(state)) {
-      const outcome = yield* loadOutcome(jobScope, parent.id, row, { state, error, body })
+      const outcome = yield* loadOutcome(jobScope, parent.id, row, {
+        state,
+        error,
+        body,
+        isCancelled: hasEndedCancelled(row)
+      })
       writeParentOutcome(child, id, index, { ...parent, addedAt }, outcome)
       return outcome
     }
@@ -141,15 +148,15 @@ export const addDependentJob = Effect.fnUntraced(function*(
 ) {
   const { failsWithParent, parents, rows } = options
   let remaining = 0
-  let deadReason: string | undefined
+  let failure: ParentFailure | undefined
   for (const [index, parent] of parents.entries()) {
     const outcome = yield* linkToParent(child, id, index, parent, rows[index]!)
     if (outcome === undefined) remaining++
-    if (outcome?.state === "dead") deadReason ??= formatParentFailure(parent, outcome)
+    if (outcome?.state === "dead") failure ??= toParentFailure(parent, outcome)
   }
   const added = { ...row, parents: { count: parents.length, remaining, failsWithParent } }
   writeJob(child, id, undefined, added)
-  if (failsWithParent && deadReason !== undefined) yield* markDead(child, id, added, deadReason)
+  if (failsWithParent && failure !== undefined) yield* markDead(child, id, added, failure)
 })
 
 /** Returns why an ended job may not run again, if it has `failsWithParent` and a parent is still dead. */
@@ -159,7 +166,7 @@ export const findParentFailure = Effect.fnUntraced(function*(child: JobScope, id
     if (parent.state === "waiting" || parent.state === "finished") continue
     const current = yield* tryLoad(genericJobScope(child.tx, parent.type), parent.id)
     if (typeof current === "object" && current.state === "dead") {
-      return formatParentFailure(parent, { state: "dead", error: current.error, data: undefined })
+      return toParentFailure(parent, deadOutcome(current.error, hasEndedCancelled(current)))
     }
   }
   return undefined
@@ -346,7 +353,7 @@ const resolveDependent = Effect.fnUntraced(function*(
   writeParentOutcome(jobScope, id, index, { type, id: parentId, addedAt: stored.value?.addedAt }, outcome)
   if (row.state !== "pending" || parents.remaining === 0) return undefined
   if (parents.failsWithParent && outcome.state !== "finished") {
-    return yield* markDead(jobScope, id, row, formatParentFailure({ type, id: parentId }, outcome))
+    return yield* markDead(jobScope, id, row, toParentFailure({ type, id: parentId }, outcome))
   }
   const after: StoredJobRow = { ...row, parents: { ...parents, remaining: parents.remaining - 1 } }
   writeJob(jobScope, id, row, after.parents!.remaining === 0 ? yield* makeDue(jobScope, after) : after)
@@ -368,9 +375,10 @@ export const markDead = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  error: string
+  { error, isCancelled }: ParentFailure
 ): Effect.fn.Return<EndedParent | undefined> {
   const { dependentsId } = row
+  if (isCancelled) yield* prepareHints(jobScope, id)
   const after: StoredJobRow = {
     ...row,
     state: "dead",
@@ -378,12 +386,13 @@ export const markDead = Effect.fnUntraced(function*(
     order: undefined,
     endedAt: jobScope.tx.timeMillis,
     error,
+    cancel: isCancelled ? "job" : undefined,
     dependentsId: undefined
   }
   writeJob(jobScope, id, row, after)
-  yield* reportFailure(jobScope, id, row, after, error)
-  yield* sendContinuation(jobScope, id, row, { state: "dead", error, body: row.body })
-  const outcome: JobOutcome = { state: "dead", error, data: undefined }
+  if (!isCancelled) yield* reportFailure(jobScope, id, row, after, error)
+  yield* sendContinuation(jobScope, id, row, { state: "dead", error, body: row.body, isCancelled })
+  const outcome = deadOutcome(error, isCancelled)
   return dependentsId === undefined ? undefined : { type: jobScope.model.type, id, dependentsId, outcome }
 })
 

@@ -50,7 +50,8 @@ import {
   type State,
   Waiting
 } from "../definition/layout.ts"
-import { checkId, type JobScope, sameConcurrencyKey } from "../definition/model.ts"
+import { checkId, elementToMapKey, type JobScope, sameConcurrencyKey } from "../definition/model.ts"
+import { CancelledJobs, updateCancelHints } from "./cancelHints.ts"
 import { isPlaceholder, stampEntry } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { countScheduled, WaitingJobCount } from "./delayCounts.ts"
@@ -260,6 +261,29 @@ export const readEnded = (
     (rows) => rows.map(({ key, rawKey }) => ({ key: rawKey, endedAt: key?.[1] ?? 0, id: key?.[2] ?? null }))
   )
 
+/** The growing numbers of entries among which `findOldestDead` looks. */
+const OLDEST_DEAD_LIMITS = [1, 100, 10_000]
+
+/**
+ * Returns the entry of the oldest dead job that was not cancelled. If 10,000 cancelled jobs precede that job, returns the
+ * last of those instead.
+ */
+export const findOldestDead = Effect.fnUntraced(function*(scope: Pick<JobScope, "keys" | "tx">) {
+  const { keys, tx } = scope
+  let last: (IndexEntry & { readonly endedAt: number }) | undefined
+  for (const limit of OLDEST_DEAD_LIMITS) {
+    const [dead, hints] = yield* allReads([
+      readEnded(scope, "dead", { limit, snapshot: true }),
+      CancelledJobs.of(keys).range(tx, { limit, snapshot: true })
+    ])
+    const cancelled = new Set(hints.map(({ key }) => key && elementToMapKey(key)))
+    const oldest = dead.find(({ endedAt, id }) => !cancelled.has(elementToMapKey([endedAt, id])))
+    if (oldest !== undefined || dead.length < limit) return oldest
+    last = dead.at(-1)
+  }
+  return last
+})
+
 /** Returns whether `entry` is the index key that the job's row implies. */
 export const isCurrentIndexKey = (
   keys: JobKeys,
@@ -316,6 +340,7 @@ export const writeJob = (
   if (from === "dead" && before?.requester) DeadActions.of(keys).clear(tx, [before.requester, id])
   if (to === "dead" && after?.requester) DeadActions.of(keys).set(tx, [after.requester, id], null)
   if (before?.failedData !== undefined && after?.failedData === undefined) FailingJobs.of(keys).clear(tx, [id])
+  if (from === "dead" || to === "dead") updateCancelHints(jobScope, id, before, after)
   // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
 }

@@ -42,6 +42,11 @@ export interface Job<out A> {
   readonly scheduledAt: DateTime.Utc
   /** Whether another run of the job had been requested at the time this `Job` value was created. */
   readonly isResubmitted: boolean
+  /**
+   * Whether this run had been cancelled at the time this `Job` value was created. A caller of `accept` has no signal, so it
+   * checks this in the result of `update`, and then stops with `release`.
+   */
+  readonly isCancelled: boolean
 }
 
 interface ClaimedJob<A> extends Job<A> {
@@ -64,6 +69,7 @@ export const makeJob = <A>(
   concurrencyKey: row.concurrencyKey,
   scheduledAt: toDateTime(row.scheduledAt),
   isResubmitted: row.resubmit !== undefined,
+  isCancelled: row.cancel !== undefined,
   // Keep these last: V8 defines the properties that follow a computed key one by one, which is slower.
   [TypeId]: token,
   [EarlierEnds]: row.earlierEnds

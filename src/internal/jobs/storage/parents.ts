@@ -17,8 +17,9 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import { type DependentsId, ID, JobType, type State } from "../definition/layout.ts"
 import { genericJobScope, type JobScope } from "../definition/model.ts"
+import type { JobEnding } from "./continuations.ts"
 import { tryLoad } from "./indexes.ts"
-import { type JobBody, readData, type StoredJobRow } from "./row.ts"
+import { readData, type StoredJobRow } from "./row.ts"
 
 /**
  * Maximum size, in bytes, of a result that is copied to each dependent. The limit is low because copies multiply: a job
@@ -32,6 +33,18 @@ export interface JobOutcome {
   readonly error: string
   /** The job's final data, or `undefined` if the job did not finish or the data is too large to copy. */
   readonly data: Uint8Array | undefined
+}
+
+/**
+ * The error of a cancelled job. The stored outcomes have no field for a cancel, so it is also the error of each outcome
+ * that is one, and of no other.
+ */
+export const CANCELLED_ERROR = "the job was cancelled"
+
+/** Returns the outcome of a dead job. A handler may have failed with the error of its cancelled parent. */
+export const deadOutcome = (error: string, isCancelled = false): JobOutcome => {
+  const failure = error === CANCELLED_ERROR ? `Error: ${error}` : error
+  return { state: "dead", error: isCancelled ? CANCELLED_ERROR : failure, data: undefined }
 }
 
 /** Identifies a parent job. */
@@ -110,8 +123,9 @@ export const loadOutcome = (
   { keys, tx }: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  outcome: { readonly state: JobOutcome["state"]; readonly error: string; readonly body: JobBody }
+  outcome: JobEnding
 ): Effect.Effect<JobOutcome> => {
+  if (outcome.state === "dead") return Effect.succeed(deadOutcome(outcome.error, outcome.isCancelled))
   const shouldCopy = outcome.state === "finished" && outcome.body.dataBytes <= MAX_COPIED_RESULT_BYTES
   return Effect.map(
     shouldCopy ? readData(tx, keys, id, { ...row, body: outcome.body }) : Effect.undefined,

@@ -120,6 +120,11 @@ export interface StoredJobRow {
    * not.
    */
   readonly expiredLeases: number
+  /**
+   * What was cancelled. A dead job with `"job"` has ended that way, and a running one will, unless it succeeds. `"run"`
+   * means that a running job was resubmitted after the cancel, so its current run stops and its next run follows.
+   */
+  readonly cancel: "job" | "run" | undefined
   readonly parents: ParentSummary | undefined
   /** Identifies the job's dependents. It is `undefined` if the job has none. */
   readonly dependentsId: DependentsId | undefined
@@ -180,6 +185,10 @@ const OPTIONAL_FIELDS: {
   expiredLeases: {
     encode: ({ expiredLeases }) => expiredLeases === 0 ? undefined : expiredLeases,
     isValid: (value) => isIntegerAtLeast(value, 1)
+  },
+  cancel: {
+    encode: ({ cancel }) => cancel,
+    isValid: (value) => value === "job" || value === "run"
   },
   failures: {
     encode: ({ failures }) => failures,
@@ -378,6 +387,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
     undecodableSince: optional.undecodableSince,
     progressAt: optional.progressAt,
     expiredLeases: optional.expiredLeases ?? 0,
+    cancel: optional.cancel,
     parents: decodeParentSummary(optional.parents),
     dependentsId: optional.dependentsId,
     requester: optional.requester && Tuple.unpack(optional.requester),

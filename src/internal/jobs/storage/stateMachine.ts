@@ -9,6 +9,9 @@
  *    └──────────────────┘ failAttempt, expire (retried), release (attempt not counted)
  * ```
  *
+ * `cancel` makes a pending job dead, with a mark in its row. A running job only gets the mark, so that it keeps its lease
+ * and its place in the limits. It is finished if that attempt succeeds, and is dead after any other end of the attempt.
+ *
  * `resubmit` and `requeue` make a finished or dead job pending again. A _run_ is all attempts at one piece of work.
  * They share an `identity`, which the handler sees as `idempotencyKey`, so a new run needs a new identity.
  *
@@ -31,6 +34,7 @@ import type { Lane } from "../definition/lanes.ts"
 import type { State } from "../definition/layout.ts"
 import { DATA_LIMIT_BYTES, decodeData, type JobScope, MAX_TIME_MILLIS } from "../definition/model.ts"
 import { nextRetry, TOLERATED_EXPIRIES } from "../definition/retry.ts"
+import { prepareHints } from "./cancelHints.ts"
 import { currentOrder } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import {
@@ -45,7 +49,7 @@ import { recordFailedData } from "./failingJobs.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { load, writeJob, writeJobAndResumeKey } from "./indexes.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
-import { hasEnded } from "./parents.ts"
+import { CANCELLED_ERROR, hasEnded } from "./parents.ts"
 import { makeBody, readData, type StoredJobRow } from "./row.ts"
 import { recordRequeue } from "./scheduleRow.ts"
 
@@ -56,6 +60,7 @@ const withoutLease = (row: StoredJobRow, state: State): StoredJobRow => ({
   state,
   token: undefined,
   progressAt: undefined,
+  cancel: undefined,
   failures: hasEnded(state) ? undefined : row.failures,
   failedData: hasEnded(state) ? undefined : row.failedData
 })
@@ -90,6 +95,7 @@ export const newRow = (
   trace: options.trace,
   undecodableSince: undefined,
   expiredLeases: 0,
+  cancel: undefined,
   parents: undefined,
   dependentsId: undefined,
   requester: options.requester,
@@ -178,6 +184,55 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     })
   )
 
+/** Returns the row without the next run that a resubmit has requested. */
+const withoutNextRun = ({ keys, tx }: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<StoredJobRow> =>
+  Effect.map(
+    isSuperseded(row)
+      ? Effect.map(readData(tx, keys, id, row), ({ data }) => makeBody(data))
+      : Effect.succeed(row.body),
+    (body) => ({ ...row, resubmit: undefined, body })
+  )
+
+/** Ends a job as cancelled, with `data` if that is given. Nothing is reported, because nothing has failed. */
+const endCancelled = Effect.fnUntraced(
+  function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, error: string, data?: Uint8Array) {
+    const ended = withoutLease(yield* withoutNextRun(jobScope, id, row), "dead")
+    const body = data === undefined ? ended.body : makeBody(data)
+    yield* prepareHints(jobScope, id)
+    yield* writeJobAndResumeKey(jobScope, id, row, {
+      ...ended,
+      cancel: "job",
+      order: undefined,
+      endedAt: jobScope.tx.timeMillis,
+      error,
+      undecodableSince: undefined,
+      dependentsId: undefined,
+      body
+    })
+    yield* propagateOutcome(jobScope, id, row, { state: "dead", error, body, isCancelled: true })
+  }
+)
+
+/** Ends an attempt that was cancelled and has not succeeded. Returns the job's new state. */
+const stopCancelled = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<State> =>
+  row.cancel === "job"
+    ? Effect.as(endCancelled(jobScope, id, row, CANCELLED_ERROR), "dead")
+    : Effect.flatMap(
+      resubmittedRow(jobScope, id, row),
+      (after) => Effect.as(writeJobAndResumeKey(jobScope, id, row, after), "pending")
+    )
+
+/** Cancels a job unless it has ended, and returns its new state. */
+export const cancel = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<State> => {
+  if (row.state === "pending") return Effect.as(endCancelled(jobScope, id, row, CANCELLED_ERROR), "dead")
+  if (row.state === "running" && row.cancel !== "job") {
+    writeJob(jobScope, id, row, { ...row, revision: row.revision + 1, cancel: "job" })
+    // This makes the workers read the rows of their jobs.
+    deferredWrites(jobScope.tx).notify(jobScope.keys.revokedWatchKey)
+  }
+  return Effect.succeed(row.state)
+}
+
 /** Completes a successful job attempt. `error` says why its value is dropped. The caller updates the `finished` metric. */
 export const finish = (
   jobScope: JobScope,
@@ -202,6 +257,8 @@ const finishWith = (
   const data = model.resultCodec === undefined ? returned : undefined
   const result = model.resultCodec === undefined ? undefined : returned
   if (row.resubmit !== undefined) {
+    // The job is not done, because it was to run again. The cancel prevents that run.
+    if (row.cancel === "job") return endCancelled(jobScope, id, row, CANCELLED_ERROR, data)
     return Effect.flatMap(
       resubmittedRow(jobScope, id, row, data),
       (after) => writeJobAndResumeKey(jobScope, id, row, after)
@@ -253,6 +310,7 @@ export const failAttempt = Effect.fnUntraced(function*(
   row: StoredJobRow,
   { error, failures, isIgnored, isLeaseExpired, retryAt }: AttemptFailure
 ): Effect.fn.Return<State> {
+  if (row.cancel !== undefined) return yield* stopCancelled(jobScope, id, row)
   const now = jobScope.tx.timeMillis
   const failed = { ...row, error, failures, expiredLeases: isLeaseExpired ? row.expiredLeases + 1 : 0 }
   let after: StoredJobRow
@@ -354,6 +412,7 @@ export const postponeUndecodable = (
 
 /** Returns a running job to its previous position in the queue, without counting the attempt. */
 export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> => {
+  if (row.cancel !== undefined) return Effect.asVoid(stopCancelled(jobScope, id, row))
   const write = (after: StoredJobRow) => writeJobAndResumeKey(jobScope, id, row, after)
   if (isSuperseded(row)) return Effect.flatMap(resubmittedRow(jobScope, id, row), write)
   const lane = laneAfterInterruption(jobScope, row)
@@ -399,6 +458,8 @@ interface ResubmitOptions {
   readonly onEnd?: ContinuationTarget | undefined
   /** The identity to use if the resubmit makes a new run. The default comes from `identifyJob`. */
   readonly identity?: string | undefined
+  /** Whether the lease owner asks, whose next run a cancel prevents too. Any other resubmit outlasts an earlier cancel. */
+  readonly isByOwner?: boolean | undefined
 }
 
 /**
@@ -446,7 +507,11 @@ export const resubmit = Effect.fnUntraced(function*(
   options: ResubmitOptions = {}
 ): Effect.fn.Return<StoredJobRow> {
   const { data, onEnd, scheduledAt } = options
-  const row = onEnd === undefined ? stored : { ...stored, onEnd }
+  const followsCancel = stored.state === "running" && stored.cancel === "job" && !options.isByOwner
+  const current: StoredJobRow = followsCancel
+    ? { ...yield* withoutNextRun(jobScope, id, stored), revision: stored.revision + 1, cancel: "run" }
+    : stored
+  const row = onEnd === undefined ? current : { ...current, onEnd }
   const identity = options.identity ?? identifyJob(jobScope, id, data)
   // The run that has yet to start or be retried: that of a pending job, or the one that a running job will have next.
   const upcoming = row.state === "running" ? row.resubmit : row
@@ -463,7 +528,7 @@ export const resubmit = Effect.fnUntraced(function*(
       identity: isSameRun ? upcoming.identity : identity
     }
     const after = { ...row, resubmit: next, body }
-    writeJob(jobScope, id, row, after)
+    writeJob(jobScope, id, stored, after)
     return after
   }
   const isPending = row.state === "pending"
@@ -497,7 +562,8 @@ export const resubmit = Effect.fnUntraced(function*(
   yield* recordRequeue(jobScope, id)
   const parentFailure = yield* findParentFailure(jobScope, id, row)
   if (parentFailure === undefined) return after
-  if (after.scheduledAt > jobScope.tx.timeMillis) writeJob(jobScope, id, after, { ...after, error: parentFailure })
+  const isDeferred = after.scheduledAt > jobScope.tx.timeMillis
+  if (isDeferred) writeJob(jobScope, id, after, { ...after, error: parentFailure.error })
   else yield* markDead(jobScope, id, after, parentFailure)
   return (yield* load(jobScope, id))!
 })
@@ -518,7 +584,9 @@ export const hasDeferredParentFailure = (row: StoredJobRow): boolean => {
 export const recheckParents = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) {
   const failure = yield* findParentFailure(jobScope, id, row)
   if (failure !== undefined || (yield* mayFormCycle(jobScope, id, row))) {
-    yield* failAttempt(jobScope, id, row, { error: failure ?? row.error, retryAt: undefined })
+    const error = failure?.error ?? row.error
+    if (failure?.isCancelled) yield* endCancelled(jobScope, id, row, error)
+    else yield* failAttempt(jobScope, id, row, { error, retryAt: undefined })
     return undefined
   }
   const parents = yield* relinkParents(jobScope, id, row.parents!)

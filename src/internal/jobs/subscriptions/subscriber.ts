@@ -32,9 +32,20 @@ import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { decodeRow, readData } from "../storage/row.ts"
 import { expectParentWorkers, expectWorker } from "./missingWorker.ts"
 
-/** A job's state, its encoded data, and whether it waits for the jobs in its `dependsOn`. */
+/** What a subscriber learns of a job that exists, besides its data. */
+export interface JobStatus {
+  readonly state: State
+  /** Why the job is dead, or why its last attempt has failed. Otherwise it is empty. */
+  readonly error: string
+  /** The number of the running or the last attempt. It is 0 before the first. */
+  readonly attempt: number
+  /** Present if a dead job was cancelled, or if a running job was cancelled and its handler has not ended yet. */
+  readonly isCancelled?: true
+}
+
+/** A job's status, its encoded data, and whether it waits for the jobs in its `dependsOn`. */
 export type JobSnapshot = Feed.Snapshot<
-  { readonly state: State; readonly data: Uint8Array; readonly isBlocked: boolean } | { readonly state: "removed" }
+  (JobStatus & { readonly data: Uint8Array; readonly isBlocked: boolean }) | { readonly state: "removed" }
 >
 
 const REMOVED: JobSnapshot = { version: "removed", value: { state: "removed" } }
@@ -51,11 +62,15 @@ const jobSource = (tenant: TenantRuntime, model: JobTypeModel, id: Tuple.Element
     load: (tx, bytes) => {
       const row = bytes && decodeRow(bytes)
       if (row === undefined) return Effect.succeed(bytes === undefined ? REMOVED : DAMAGED)
-      const { addedAt, parents, revision, state } = row
+      const { addedAt, attempts, cancel, error, parents, revision, state } = row
+      const status: JobStatus = { state, error, attempt: attempts, ...cancel === "job" && { isCancelled: true } }
       const isBlocked = parents !== undefined && parents.remaining > 0
       return Effect.map(
         readData(tx, keys, id, row),
-        ({ data }) => ({ version: `${addedAt}/${revision}/${state}/${crc32(data)}`, value: { state, data, isBlocked } })
+        ({ data }) => ({
+          version: `${addedAt}/${revision}/${state}/${crc32(data)}`,
+          value: { ...status, data, isBlocked }
+        })
       )
     }
   }

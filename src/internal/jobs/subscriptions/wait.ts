@@ -14,18 +14,29 @@ import type { UndecodableData } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData } from "../definition/model.ts"
 import { hasEnded } from "../storage/parents.ts"
-import type { JobSnapshot, JobSubscriber } from "./subscriber.ts"
+import type { JobSnapshot, JobStatus, JobSubscriber } from "./subscriber.ts"
 
 /**
- * A change that a subscriber receives: the job's state and data, or its removal.
+ * A change that a subscriber receives: the job's state, data, error and attempt, or its removal.
  *
  * @since 0.1.0
  * @category models
  */
-export type Change<A> = {
-  readonly type: Tuple.Element
-  readonly id: Tuple.Element
-} & ({ readonly state: State; readonly data: A } | { readonly state: "removed"; readonly data: undefined })
+export type Change<A> =
+  & {
+    readonly type: Tuple.Element
+    readonly id: Tuple.Element
+  }
+  & (
+    | (JobStatus & { readonly data: A })
+    | {
+      readonly state: "removed"
+      readonly data: undefined
+      readonly error?: undefined
+      readonly attempt?: undefined
+      readonly isCancelled?: undefined
+    }
+  )
 
 /**
  * The result of `awaitEnd`: a job that is finished, dead or removed.
@@ -39,10 +50,11 @@ export type FinalChange<A> = Change<A> & { readonly state: "finished" | "dead" |
 export const toChange = (
   { id, model }: JobSubscriber,
   { value }: JobSnapshot
-): Result.Result<Change<any>, UndecodableData> =>
-  value.state === "removed"
-    ? Result.succeed({ type: model.type, id, state: value.state, data: undefined })
-    : Result.map(decodeData(model, id, value.data), (data) => ({ type: model.type, id, state: value.state, data }))
+): Result.Result<Change<any>, UndecodableData> => {
+  if (value.state === "removed") return Result.succeed({ type: model.type, id, state: value.state, data: undefined })
+  const { data, isBlocked: _, ...status } = value
+  return Result.map(decodeData(model, id, data), (data) => ({ type: model.type, id, ...status, data }))
+}
 
 /**
  * Returns whether a subscriber has a change to deliver. Without `state`, any new version counts.

@@ -11,7 +11,7 @@
  *    start. At most `maxBatches` batches run concurrently. The worker claims jobs only for batches that can
  *    start without waiting for another batch to end.
  * 2. A job whose run is interrupted leaves its batch, and its result is ignored. A batch with no jobs left is
- *    interrupted.
+ *    interrupted. A cancel interrupts only a job whose batch has not started, because the batch may still succeed.
  * 3. A job that must run in isolation (`poisonIsolation.ts`) forms its own batch, because the worker claims no other
  *    job meanwhile.
  */
@@ -49,6 +49,7 @@ export type RunBatch<A, E> = (
 interface BatchMember<A, E> {
   readonly job: Job<A>
   readonly result: Deferred.Deferred<FinalData<A> | void | BareValue, E>
+  readonly onStart: () => void
   hasLeft: boolean
 }
 
@@ -89,9 +90,9 @@ export class JobBatcher<A, E> {
   }
 
   /** Adds a job to the open batch, waits for the batch to end and returns the job's result. */
-  run(job: Job<A>, isLastAttempt: boolean): Effect.Effect<FinalData<A> | void | BareValue, E> {
+  run(job: Job<A>, isLastAttempt: boolean, onStart: () => void): Effect.Effect<FinalData<A> | void | BareValue, E> {
     return withFinalizer((addFinalizer, { context }) => {
-      const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), hasLeft: false }
+      const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), onStart, hasLeft: false }
       const batch = this.#openBatch ??
         { members: [], ready: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
       batch.members.push(member)
@@ -123,6 +124,7 @@ export class JobBatcher<A, E> {
       const members = batch.members.filter(({ hasLeft }) => !hasLeft)
       if (members.length === 0) return Effect.void
       batch.isRunning = true
+      for (const { onStart } of members) onStart()
       this.#runningBatches++
       this.#runningJobs += members.length
       addFinalizer((exit) => {

@@ -22,8 +22,9 @@ import type { HandlerSignals } from "./handlerPool.ts"
  */
 export interface HandlerContext<in out A> {
   /**
-   * Aborted when the handler is interrupted because the job was removed, the lease was lost or the worker is shutting
-   * down, and when the handler has failed, as after an `Effect.timeout`. Pass it to non-Effect code such as `fetch`.
+   * Aborted when the handler is interrupted because the job was cancelled or removed, the lease was lost or the worker is
+   * shutting down, and when the handler has failed, as after an `Effect.timeout`. Pass it to non-Effect code such as
+   * `fetch`. After a cancel, its `reason` is `Jobs.Cancelled`.
    */
   readonly signal: AbortSignal
   /**
@@ -86,6 +87,9 @@ const SIGNAL_GETTERS: PropertyDescriptorMap & ThisType<HasSignals> = {
     }
   }
 }
+
+/** Tells the worker that a cancel must not interrupt the handler with this context, and must wait for its result. */
+export const markUnstoppable = (context: object): void => (context as HasSignals)[SignalsKey].markUnstoppable()
 
 /** Creates a handler's context. The signals and the reads are lazy. */
 export const makeHandlerContext = <A>(

@@ -13,7 +13,8 @@
  * 1. At most `capacity.jobs()` handlers run, in time slices, which share the CPU with the process's other work
  *    (`base/scheduling/handlerScheduler.ts`). The other jobs are prefetched: they wait in claim order.
  * 2. Each job leaves the pool exactly once, through `onDone`: when its handler ends, or when it is abandoned.
- * 3. A handler whose lease is lost is interrupted, and frees its place at once, however long it takes to end.
+ * 3. A handler whose lease is lost is interrupted, and frees its place at once, however long it takes to end. The
+ *    handler of a cancelled job keeps its place until it ends.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -34,6 +35,7 @@ import {
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { preciseMonotonicMillis } from "../../base/time/clock.ts"
+import { Cancelled } from "../definition/errors.ts"
 import { NO_SLOTS } from "../definition/lanes.ts"
 import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -52,6 +54,8 @@ export interface HandlerSignals {
   readonly interrupted: () => AbortSignal
   /** Returns a signal that is aborted when shutdown starts. */
   readonly stopping: () => AbortSignal
+  /** Says that an interruption would no longer stop the work, and only hide its success. A cancel then only aborts the signal. */
+  readonly markUnstoppable: () => void
 }
 
 /** Runs the handler for one job. The effect requires no services. */
@@ -208,6 +212,17 @@ export class HandlerPool<E> {
     if (!awaitsFinalizers) this.abandon(leased)
   }
 
+  /** Tells the handler of a cancelled job to stop. The store turns the failure or release that follows into the cancel. */
+  cancel(leased: LeasedJob): void {
+    if (leased.isDone || leased.interruptReason !== undefined) return
+    if (leased.fiber === undefined) return this.abandon(leased)
+    getInterruptController(leased).abort(new Cancelled({ type: leased.job.type, id: leased.job.id }))
+    // A listener of the signal may have ended the handler already.
+    if (leased.isUnstoppable || leased.isDone) return
+    leased.interruptReason = "cancel"
+    leased.fiber.interruptUnsafe()
+  }
+
   /** Releases a job without waiting for its handler, which may still be running. */
   abandon(leased: LeasedJob): void {
     if (leased.isDone) return
@@ -254,6 +269,9 @@ export class HandlerPool<E> {
     recordJobActivity(runtime.tenant, model.type, "maxJobWaitMillis", waited)
     return run(leased.job, leased.trace, {
       interrupted: () => getInterruptController(leased).signal,
+      markUnstoppable: () => {
+        leased.isUnstoppable = true
+      },
       stopping: () => {
         leased.stopController ??= new AbortController()
         if (this.stopping.isOpen()) leased.stopController.abort(SHUTDOWN_REASON)

@@ -182,10 +182,13 @@ const causedBy = <A, E, R>(jobs: ReadonlyArray<Job<unknown>>, run: Effect.Effect
 
 /**
  * Calls a handler in a scope of its own. One that returns no effect, such as a promise, may have done its work already,
- * so its job is not retried.
+ * so its job is not retried. `onSuccess` runs before the scope's finalizers, which can take long.
  */
-const callHandler = <A, E, R>(call: () => Effect.Effect<A, E, R>) =>
-  Effect.scoped(suspendUserEffect(call, (cause) => new PermanentFailure({ cause })))
+const callHandler = <A, E, R>(call: () => Effect.Effect<A, E, R>, onSuccess?: () => void) =>
+  Effect.scoped(Effect.map(suspendUserEffect(call, (cause) => new PermanentFailure({ cause })), (value) => {
+    onSuccess?.()
+    return value
+  }))
 
 /** Calls a batch handler with its context. */
 const callWithBatchContext = <A, E, R>(
@@ -219,7 +222,7 @@ export const layerWorker = <A, E, R>(
     const capacity: WorkerCapacity = { jobs: () => options.concurrency, isBatched: false }
     yield* startWorker(runtime, model, options.shutdownGraceMillis, capacity, (stopping) => (job: Job<A>, signals) => {
       const context = makeHandlerContext(runtime, model, job, signals, stopping)
-      return causedBy([job], callHandler(() => handler(job, context)))
+      return causedBy([job], callHandler(() => handler(job, context), signals.markUnstoppable))
     })
   }))
 
@@ -259,6 +262,6 @@ export const layerBatchWorker = <A, E, R>(
       batchWaitMillis: limits.maxWaitMillis
     }, (workerStopping) => {
       stopping = workerStopping
-      return (job: Job<A>) => batcher.run(job, job.attempt >= model.maxAttempts)
+      return (job: Job<A>, signals) => batcher.run(job, job.attempt >= model.maxAttempts, signals.markUnstoppable)
     })
   }))

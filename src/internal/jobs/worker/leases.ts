@@ -110,7 +110,9 @@ export interface LeasedJob {
   /** The handler's fiber. It is `undefined` before the handler starts and after it ends. */
   fiber: Fiber.Fiber<unknown, unknown> | undefined
   /** The reason why the worker interrupted the handler, if it did. */
-  interruptReason: LeaseLoss | "shutdown" | undefined
+  interruptReason: LeaseLoss | "shutdown" | "cancel" | undefined
+  /** Whether an interruption would not stop the handler's work, and would only hide its success. */
+  isUnstoppable: boolean
   /** Whether the handler has ended or the worker has abandoned it. */
   isDone: boolean
   /** Called when `isDone` has been set. */
@@ -142,6 +144,7 @@ export const makeLeasedJob = (
   stopController: undefined,
   fiber: undefined,
   interruptReason: undefined,
+  isUnstoppable: false,
   isDone: false,
   onDone
 })
@@ -150,6 +153,8 @@ export const makeLeasedJob = (
 export interface LeaseCallbacks {
   /** Interrupts the handler of a job whose lease is lost. It is never called after the handler has ended. */
   readonly onLost: (leased: LeasedJob, reason: LeaseLoss) => void
+  /** Stops the handler of a cancelled job. Each check of the leases calls it again, until the handler has ended. */
+  readonly onCancelled?: (leased: LeasedJob) => void
   /** Called before each heartbeat. */
   readonly onHeartbeat?: () => void
 }
@@ -349,7 +354,7 @@ export class LeaseManager {
     return backgroundLoop(this.retryOptions("expiring leases"), Effect.andThen(this.#busy.await, step))
   }
 
-  /** The loop that checks all leases whenever any process signals that it has revoked a lease of this job type. */
+  /** The loop that checks all leases whenever any process signals that it has revoked a lease or cancelled a job. */
   get revocationLoop(): Effect.Effect<never> {
     const check = Effect.tap(
       Effect.suspend(() => transact(this.#runtime.tenant, withAttempt(this.#runtime.revokedWatch.beginRead()))),
@@ -438,6 +443,7 @@ export class LeaseManager {
         const row = rows[index]
         if (row !== undefined) leased.rewriteBytes = estimateRewriteBytes(row)
         else if (canBeLost(leased)) this.#callbacks.onLost(leased, "lost")
+        if (row?.cancel !== undefined && canBeLost(leased)) this.#callbacks.onCancelled?.(leased)
         // Advance the time even if the lease was lost. Otherwise the lease would stay the oldest and trigger another
         // heartbeat immediately.
         if (shouldRenew) leased.heartbeatAtMillis = txStartMillis

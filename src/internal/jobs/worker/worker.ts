@@ -99,6 +99,7 @@ export class Worker<E> {
       onClaimed: (jobs, isPaused) => this.#runJobs(jobs, isPaused),
       wakeEvents: (status) => this.#wakeEvents(status),
       onLost: (leased, reason) => this.#handlers.interrupt(leased, reason),
+      onCancelled: (leased) => this.#handlers.cancel(leased),
       onHeartbeat: () => this.#needsSample.openUnsafe()
     })
     this.#leases = this.#loop.leases

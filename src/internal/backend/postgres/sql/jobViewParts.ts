@@ -47,6 +47,18 @@ export const countsByState = (schema: string): string => {
         FROM ${makeBuilders(schema).children(prefix, `(w.key || ${ZERO})`)} c OFFSET 0) r)`
 }
 
+/**
+ * Builds the number of cancelled jobs, which the counters of the states include among the dead ones. An older release
+ * leaves that number too high when it requeues or removes such a job. So each job that has left the state `dead` without
+ * being accounted for is subtracted, until a worker has repaired the number (`jobs/storage/cancelHints.ts`).
+ */
+export const cancelledCount = (schema: string): string => {
+  const read = (...path: Array<string>) => `COALESCE(${makeBuilders(schema).counter(key("n.prefix", ...path))}, 0)`
+  const exits = ["pending", "none"].map((to) => read("count", "other", "dead", to)).join(" + ")
+  const unchecked = `${exits} - ${read("cancelled-count", "exits")} - ${read("cancelled-count", "checked")}`
+  return `GREATEST(0, ${read("cancelled-count", "entries")} - GREATEST(0, ${unchecked}))`
+}
+
 export const isTenantPaused = (schema: string): string =>
   `(${makeBuilders(schema).get(key("t.prefix", "pause"))} IS NOT NULL)`
 

@@ -24,6 +24,7 @@ import { Code } from "../../../base/encoding/tuple/element.ts"
 import { bytesSql, decodeStatements, ZERO } from "./decodeFunctions.ts"
 import {
   ACTION_TYPE,
+  cancelledCount,
   countsByState,
   IS_ACTION,
   IS_WORKFLOW,
@@ -104,19 +105,19 @@ const jobsQuery = (schema: string): string => {
 
 /**
  * Builds the view `job_counts`. Durable actions that have no job yet count as pending. Their counter is under the
- * letter "a", by the definition and the action's tag, which both are in the job type's name.
+ * letter "a", by the definition and the action's tag, which both are in the job type's name. `x.v` is the number of cancelled jobs.
  */
 const jobCountsQuery = (schema: string): string => {
-  const { counter, names } = makeBuilders(schema)
+  const { counter, names, once } = makeBuilders(schema)
   const actionsPrefix = `${key("t.prefix", "a")} || a.name`
   const waitingActions = counter(`${key(actionsPrefix, "tag")} || a.tag`)
   const definition = `substr(n.packed, ${ACTION_TYPE.length + 1}, e.next - ${ACTION_TYPE.length})`
   return `SELECT t.tenant, n.name AS type, c.pending + GREATEST(0, (SELECT ${waitingActions}
           FROM ${schema}.decode_element(n.packed, ${ACTION_TYPE.length}) e, LATERAL (SELECT ${definition} AS name,
             substr(n.packed, e.next + 1, GREATEST(0, length(n.packed) - e.next - 1)) AS tag) a
-          WHERE ${IS_ACTION})) AS pending, c.running, c.finished, c.dead,
-        ${oldestDue(schema)} AS oldest_due_at
-      FROM ${names("j")}, ${countsByState(schema)} c
+          WHERE ${IS_ACTION})) AS pending, c.running, c.finished, c.dead - x.v AS dead,
+        ${oldestDue(schema)} AS oldest_due_at, x.v AS cancelled
+      FROM ${names("j")}, ${countsByState(schema)} c, ${once(cancelledCount(schema))} x
       WHERE NOT ${IS_WORKFLOW}`
 }
 

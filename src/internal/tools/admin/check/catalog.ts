@@ -5,6 +5,7 @@
  */
 import * as JobLayout from "../../../jobs/definition/layout.ts"
 import * as JobCleaner from "../../../jobs/maintenance/cleaner.ts"
+import * as CancelHints from "../../../jobs/storage/cancelHints.ts"
 import * as DelayCounts from "../../../jobs/storage/delayCounts.ts"
 import * as FailingJobs from "../../../jobs/storage/failingJobs.ts"
 import * as JobLeases from "../../../jobs/storage/leaseRecords.ts"
@@ -85,6 +86,7 @@ export const TABLES = tablesOf([
   JobLayout,
   JobRow,
   FailingJobs,
+  CancelHints,
   DelayCounts,
   JobLeases,
   ReadyKeys,

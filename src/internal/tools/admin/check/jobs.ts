@@ -21,6 +21,7 @@ import {
   sameElement
 } from "../../../jobs/definition/model.ts"
 import { countStates } from "../../../jobs/operations/list.ts"
+import { CancelCounts, CancelledJobs, hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
 import { FailingJobs } from "../../../jobs/storage/failingJobs.ts"
 import { indexesOf, indexKey, isCurrentIndexKey, isWaiting } from "../../../jobs/storage/indexes.ts"
 import { abandonedLease, Heartbeats, leaseNameOf, Leases, readLeases } from "../../../jobs/storage/leaseRecords.ts"
@@ -121,6 +122,11 @@ export const JOB_RULES = [
           "missing",
           `${name} is a dead durable action, but is missing from its server's list of them`
         )
+      }
+      // The reverse is no finding, because an older release leaves stale entries, which the workers clear.
+      if (hasEndedCancelled(row)) {
+        const problem = `${name} is cancelled, but is missing from the list of cancelled jobs, so it does not expire`
+        yield* expect(CancelledJobs.of(keys).has(tx, [row.endedAt, id], "snapshot"), "missing", problem)
       }
       // `onEnd` is the job's continuation: the message that tells a server how the job has ended.
       if (onEnd?.hosted === false && !hasEnded(state)) {
@@ -249,6 +255,11 @@ export const checkJobCounters = Effect.fnUntraced(function*(
     else if (actualCount !== storedCounts[state]) {
       findings.add("counter", `the counters show ${storedCounts[state]} ${state} jobs, but found ${actualCount}`)
     }
+  }
+  const storedEntries = (yield* CancelCounts.of(jobScope.keys).get(tx, ["entries"], "snapshot")) ?? 0
+  const entries = yield* countValues(tx, CancelledJobs.of(jobScope.keys).bounds(), ENTRIES_PER_READ)
+  if (entries !== Infinity && entries !== storedEntries) {
+    findings.add("counter", `the counter shows ${storedEntries} cancelled jobs, but found ${entries}`)
   }
   yield* checkRunningCounters(jobScope, storedCounts.running, findings)
   return findings.all

@@ -24,6 +24,7 @@ import {
 } from "../../../jobs/definition/model.ts"
 import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
+import { countCancelled } from "../../../jobs/storage/cancelHints.ts"
 import { getLimits } from "../../../jobs/storage/limits.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import { Schedules } from "../../../jobs/storage/scheduleRow.ts"
@@ -57,6 +58,8 @@ export interface JobTypeRow {
   readonly type: ElementRow
   /** For a durable action, `pending` and `delayed` include the actions that wait behind earlier ones and are not jobs yet. */
   readonly counts: Listing.Counts
+  /** The number of cancelled jobs, if there are any. `counts` leaves them out. */
+  readonly cancelled?: number
   /** The definition and the tag of a durable action, and the number of those waiting actions. */
   readonly action?: { readonly definition: string; readonly tag: string; readonly waiting: number }
   /** The total number of attempts ever started. Sample it twice to compute a rate. */
@@ -137,8 +140,9 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   type: Tuple.Element
 ): Effect.fn.Return<JobTypeRow, never, Transaction> {
   const model = makeAdminModel(type)
-  const [counts, runs, isPaused, isTenantPaused, limits, schedules, mask, oldestDueAt] = yield* allReads([
+  const [counts, cancelled, runs, isPaused, isTenantPaused, limits, schedules, mask, oldestDueAt] = yield* allReads([
     Listing.counts(model),
+    withJobScope(model, countCancelled),
     Listing.runs(model),
     Settings.isPaused(model),
     isPausedIn(tx),
@@ -155,6 +159,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   return {
     type: toElementRow(type),
     counts: { ...counts, pending: counts.pending + waiting, delayed: counts.delayed + waiting },
+    ...cancelled > 0 && { cancelled },
     ...owner && { action: { definition: sanitizeText(owner.name), tag: sanitizeText(owner.tag), waiting } },
     runs,
     isPaused,
@@ -203,13 +208,14 @@ export const jobTypeOperations = {
     options: { type: Input.optional(Input.described(jobType, "Only this job type")) },
     limit: { default: 100, max: 1_000 },
     run: listJobTypes,
-    columns: ({ counts, limits, oldestDueAt, schedules, type, ...row }, now) => ({
+    columns: ({ cancelled, counts, limits, oldestDueAt, schedules, type, ...row }, now) => ({
       TYPE: type,
       DUE: counts.due,
       DELAYED: counts.delayed,
       RUNNING: counts.running,
       FINISHED: counts.finished,
       DEAD: counts.dead,
+      ...cancelled !== undefined && { CANCELLED: cancelled },
       OVERDUE: formatOverdue(oldestDueAt, now),
       SCHEDULES: schedules,
       STATUS: formatTypeStatus(row),

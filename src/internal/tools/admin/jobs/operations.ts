@@ -1,5 +1,5 @@
 /**
- * The admin operations that list, show, requeue and remove jobs. They use only stored rows, because the CLI and the
+ * The admin operations that list, show, cancel, requeue and remove jobs. They use only stored rows, because the CLI and the
  * dashboard do not have the definition of the job type.
  *
  * A *durable action* is a side effect that a server has requested. It waits in the server's *outbox*, a queue whose
@@ -16,6 +16,7 @@ import { checkId, genericJobScope, type JobScope } from "../../../jobs/definitio
 import * as Bulk from "../../../jobs/operations/bulk.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import * as Operations from "../../../jobs/operations/operations.ts"
+import { hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
 import { tryLoad } from "../../../jobs/storage/indexes.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
@@ -27,6 +28,7 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { displayKey } from "../concurrencyKeys/keyList.ts"
 import { jobKeyOperations } from "../concurrencyKeys/operations.ts"
 import { firstLine, formatAgo } from "../display/format.ts"
+import { formatJobState } from "../display/jobState.ts"
 import { printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, decodeDisplayValue, type Display, type Value } from "../display/values.ts"
 import type { InvalidOption } from "../operation/errors.ts"
@@ -263,6 +265,15 @@ const refuseWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOpt
 const WORKFLOW_JOB_PROBLEM = "refers to a job type that belongs to a workflow, whose executions need their jobs. " +
   "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"
 
+/** Refuses a job that has ended in another way, so that neither the report nor the audit trail claims a cancel. */
+const cancelJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id }: Job) {
+  const row = yield* tryLoad(jobScope, id)
+  if (row === "unreadable") return yield* Pagination.refusedByTarget("id", DAMAGED_JOB_PROBLEM)
+  const state = yield* Operations.cancel(jobScope.model, id)
+  if (row === undefined || !hasEnded(row.state) || hasEndedCancelled(row)) return state
+  return yield* Pagination.refusedByTarget("id", `refers to a job that is already ${state}, so nothing was changed`)
+}))
+
 const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type }: Job) {
   if (typeof (yield* tryLoad(jobScope, id)) === "object") yield* refuseWorkflowType(type)
   yield* Operations.remove(jobScope.model, id)
@@ -329,7 +340,7 @@ export const jobOperations = {
       ID: job.id,
       ...action && { SERVER: `${action.definition} ${action.tuid.text}` },
       ...job.concurrencyKey && { KEY: job.concurrencyKey },
-      STATE: job.state,
+      STATE: formatJobState(job.state, job.isCancelled),
       ATTEMPTS: job.attempts,
       DUE: job.scheduledAt,
       ENDED: formatAgo(job.endedAt, now),
@@ -342,6 +353,15 @@ export const jobOperations = {
     description: "Show one job, and what it waits for",
     options: Input.display,
     run: getJob
+  }),
+  cancel: Operation.mutation("jobs.cancel", {
+    arguments: JOB,
+    description: "Cancel a pending or running job, and keep its data",
+    run: cancelJob,
+    report: (state, { id }) =>
+      state === "running"
+        ? `Told the handler of the job ${printElement(id)} to stop. If it succeeds anyway, the job is finished.`
+        : `Cancelled the job ${printElement(id)}.`
   }),
   requeue: Operation.mutation("jobs.requeue", {
     arguments: JOB,

@@ -233,7 +233,7 @@ const withState = Effect.fnUntraced(function*(tx: Attempt, match: Match) {
     }
     case "Job": {
       const row = yield* JobRows.in(tx.prefix, [parse(match.type)]).get(tx, [parse(match.id)], "snapshot")
-      return { ...match, state: row?.state }
+      return { ...match, state: row?.state, ...row?.cancel === "job" && { isCancelled: true as const } }
     }
     case "Execution":
       return { ...match, status: (yield* peekState(tx, match))?.status }

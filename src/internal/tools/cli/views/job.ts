@@ -1,6 +1,7 @@
 /** The output of `jobs get`: one labelled line per field and then the job's data, in place of the default JSON. */
 import * as Effect from "effect/Effect"
 import { formatTime } from "../../admin/display/format.ts"
+import { formatJobState } from "../../admin/display/jobState.ts"
 import { jobOperations } from "../../admin/jobs/operations.ts"
 import { detailView } from "../commands/adminOperations.ts"
 import { write, writeFields } from "../terminal/output.ts"
@@ -12,7 +13,7 @@ export const jobView = detailView(
     const lines = {
       type: job.type.text,
       id: job.id.text,
-      state: `${job.state}${job.isResubmitted ? ", resubmitted" : ""}`,
+      state: `${formatJobState(job.state, job.isCancelled)}${job.isResubmitted ? ", resubmitted" : ""}`,
       ...action && { action: `${action.tag} of ${action.definition} ${action.tuid.text}` },
       attempts: job.attempts,
       priority: job.priority,

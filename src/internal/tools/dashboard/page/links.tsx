@@ -21,6 +21,10 @@ const ACTION_TYPE = /^\["effect-dgen\/durable","([^"]*)","([^"]*)"\]$/
 /** Returns the name of the definition whose durable actions a job type runs, if it runs any. */
 export const actionDefinition = (type: string): string | undefined => ACTION_TYPE.exec(type)?.[1]
 
+/** Returns whether the jobs of a type run a workflow, a durable action or a persisted queue. */
+export const isLibraryType = (type: string): boolean =>
+  /^\["(effect-dgen\/workflow|effect-dgen\/durable|PersistedQueue)",/.test(type)
+
 /** The executions of a workflow run as jobs of the type `[WORKFLOW_FAMILY, name]`. */
 export const WORKFLOW_FAMILY = "effect-dgen/workflow"
 

@@ -1,10 +1,9 @@
-// The dashboard's page of one job or durable action. An operator reads its last error and its data, and can requeue or
-// remove it.
+// The dashboard's page of one job or durable action. An operator reads its last error and its data, and can cancel,
+// requeue or remove it.
 import type { Responses } from "../../api/types.ts"
 import { useOperation } from "../api.ts"
 import {
   Alert,
-  Badge,
   Card,
   Countdown,
   Fact,
@@ -20,7 +19,7 @@ import { jobTypeName, ServerLink, toJobRef } from "../links.tsx"
 import { ErrorBlock } from "../problems.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 import { JobButtons } from "./jobButtons.tsx"
-import { TONES } from "./jobTypes.tsx"
+import { StateBadge } from "./jobTypes.tsx"
 
 export const Job = ({ route: { params } }: ViewProps) => {
   const { data: job, failed } = useOperation("jobs.get", { type: params["type"], id: params["id"] })
@@ -31,7 +30,7 @@ export const Job = ({ route: { params } }: ViewProps) => {
       </Page>
     )
   }
-  const { action, state, type: { text: type } } = job
+  const { action, isCancelled, state, type: { text: type } } = job
   const name = action === undefined ? job.id.text : action.tag
   const noun = action === undefined ? "job" : "durable action"
   return (
@@ -50,13 +49,13 @@ export const Job = ({ route: { params } }: ViewProps) => {
               <>
                 Durable action of <ServerLink definition={action.definition} tuid={action.tuid.text} />
               </>
-            )} · <Badge tone={TONES[state]}>{state}</Badge>
+            )} · <StateBadge state={state} isCancelled={isCancelled} />
         </>
       }
-      actions={<JobButtons large job={toJobRef(job)} state={state} name={name} noun={noun} />}
+      actions={<JobButtons large job={toJobRef(job)} state={state} isCancelled={isCancelled} name={name} noun={noun} />}
     >
       <StaleWarning failed={failed} />
-      {job.error === "" ?
+      {job.error === "" || isCancelled ?
         null :
         (
           <Alert
@@ -97,6 +96,7 @@ const Summary = (
           <span class="mono">{job.concurrencyKey.text}</span>
         </Fact>
       )}
+      {job.isCancelled && job.state === "dead" && <Fact name="Reason" wide>{job.error}</Fact>}
       {job.waitsFor && <Fact name="Waits for" wide>{job.waitsFor.message}</Fact>}
       {action && (
         <Fact name="Job" wide>

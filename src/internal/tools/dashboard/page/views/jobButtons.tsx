@@ -1,10 +1,10 @@
-// The dashboard's buttons that requeue or remove one job, or the durable action that it runs. A requeue sends the state
+// The dashboard's buttons that cancel, requeue or remove one job, or the durable action that it runs. A requeue sends the state
 // that the operator has seen, so it is refused if the job has started or finished in the meantime.
 import { useEffect, useState } from "preact/hooks"
 import type { JobState } from "../../../../../Jobs.ts"
 import type { MutationBody, OnlyFieldsOf } from "../../api/types.ts"
 import { mutate } from "../api.ts"
-import type { JobRef } from "../links.tsx"
+import { isLibraryType, type JobRef } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 
 const Warning = ({ body, onShown }: { readonly body: MutationBody; readonly onShown: () => void }) => {
@@ -29,9 +29,10 @@ export const withWarning = <const Body extends MutationBody>(body: OnlyFieldsOf<
   form: (set: (fields: {}) => void) => <Warning body={body} onShown={() => set({})} />
 })
 
-export const JobButtons = ({ job: { id, type }, large = false, name, noun, state }: {
+export const JobButtons = ({ isCancelled, job: { id, type }, large = false, name, noun, state }: {
   readonly job: JobRef
   readonly state: JobState
+  readonly isCancelled?: boolean | undefined
   readonly name: string
   readonly noun: "job" | "durable action"
   readonly large?: boolean
@@ -40,6 +41,7 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
   const verb = state === "pending" ? "Run now" : "Requeue"
   const body = { operation: "jobs.requeue", type, id, state } as const
   const isLast = noun === "durable action" && state !== "pending"
+  const canCancel = (state === "pending" || state === "running") && !isCancelled && !isLibraryType(type)
   return (
     <>
       {state === "running" ?
@@ -56,6 +58,18 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
             {state === "finished" ? " It has already succeeded, so its work will be done again." : ""}
           </MutationButton>
         )}
+      {canCancel && (
+        <MutationButton
+          {...shared}
+          verb="Cancel job"
+          question="Cancel this job?"
+          body={{ operation: "jobs.cancel", type, id }}
+        >
+          <code>{name}</code>{" "}
+          {state === "running" ? "will be told to stop" : "will not run"}, and keeps its data. Nothing that it has done
+          is undone.
+        </MutationButton>
+      )}
       <MutationButton
         {...shared}
         tone="danger"

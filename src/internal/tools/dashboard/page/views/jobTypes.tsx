@@ -1,6 +1,7 @@
 // The table of job types, with the number of jobs in each state. The dashboard's overview and its jobs view both show
 // it, and each count links to its jobs.
 import type { JobState } from "../../../../../Jobs.ts"
+import { formatJobState } from "../../../admin/display/jobState.ts"
 import type { Row } from "../api.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"
 import { exact } from "../format.ts"
@@ -27,6 +28,10 @@ export const TONES: Readonly<Record<JobState, Tone>> = {
   finished: "good",
   dead: "bad"
 }
+
+export const StateBadge = (
+  { isCancelled, state }: { readonly state: JobState; readonly isCancelled: boolean | undefined }
+) => <Badge tone={isCancelled ? "plain" : TONES[state]}>{formatJobState(state, isCancelled)}</Badge>
 
 /** Whether a job type or a workflow is paused, and its stored limits. */
 export const TypeStatus = ({ isPaused, limits }: Pick<JobTypeRow, "isPaused" | "limits">) => (
@@ -59,6 +64,7 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
               durable action{type.action.waiting > 0 ? `, ${exact(type.action.waiting)} waiting` : ""}
             </Badge>
           )}
+          {type.cancelled !== undefined && <Badge tone="plain">{exact(type.cancelled)} cancelled</Badge>}
         </span>,
         ...COLUMNS.map(([name, state]) => (
           <a

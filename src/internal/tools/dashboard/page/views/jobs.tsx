@@ -1,16 +1,16 @@
-// The jobs view: jobs by type, state and id prefix, with controls to requeue, remove and pause them.
+// The jobs view: jobs by type, state and id prefix, with controls to cancel, requeue, remove and pause them.
 import { useLayoutEffect, useState } from "preact/hooks"
 import type { JobState } from "../../../../../Jobs.ts"
 import type { Responses } from "../../api/types.ts"
 import { type Row, useOperation } from "../api.ts"
-import { Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table } from "../components.tsx"
+import { Card, Loaded, None, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { exact } from "../format.ts"
 import { actionDefinition, jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
 import { JobButtons, withWarning } from "./jobButtons.tsx"
-import { type JobTypeRow, JobTypes, STATES, TONES } from "./jobTypes.tsx"
+import { type JobTypeRow, JobTypes, StateBadge, STATES } from "./jobTypes.tsx"
 
 export const Jobs = ({ route: { params } }: ViewProps) => {
   const { cursor, type } = params
@@ -61,7 +61,7 @@ const JobsOfType = ({ params, type }: { readonly type: JobTypeRow; readonly para
         note={reverse ? "Newest first" : undefined}
         actions={
           <>
-            {state !== undefined && offersBulk && <BulkButtons {...filter} state={state} total={type.counts[state]} />}
+            {state !== undefined && offersBulk && <BulkButtons {...filter} state={state} row={type} />}
             <a class="button plain small" href={routeUrl("keys", { type: filter.type })}>Keys and limits</a>
             <PauseButton type={type} />
           </>
@@ -171,13 +171,14 @@ const JobList = ({ cursor, data, filter }: {
           cells: [
             <JobName key="job" job={job} />,
             <span key="key" class="mono concurrency-key">{job.concurrencyKey?.text ?? <None />}</span>,
-            <Badge key="state" tone={TONES[job.state]}>{job.state}</Badge>,
+            <StateBadge key="state" state={job.state} isCancelled={job.isCancelled} />,
             <RelativeTime key="ended" at={job.endedAt ?? job.scheduledAt} now={data.now} />,
             exact(job.attempts),
             <span key="actions" class="actions end">
               <JobButtons
                 job={toJobRef(job)}
                 state={job.state}
+                isCancelled={job.isCancelled}
                 name={job.action?.tag ?? job.id.text}
                 noun={job.action ? "durable action" : "job"}
               />
@@ -200,17 +201,18 @@ const JobName = ({ job }: { readonly job: Row<"jobs.list"> }) => (
         of <ServerLink definition={job.action.definition} tuid={job.action.tuid.text} />
       </>
     )}
-    {job.error === "" ? null : <ErrorLine label={`Error of ${job.id.text}`} text={job.error} />}
+    {job.error === "" || job.isCancelled ? null : <ErrorLine label={`Error of ${job.id.text}`} text={job.error} />}
   </>
 )
 
-/** The buttons that requeue or remove the jobs of a filter, on all its pages. `total` counts those of every prefix. */
-const BulkButtons = ({ prefix, state, total, type }: Filter & { readonly state: JobState; readonly total: number }) => {
+/** The buttons that requeue or remove the jobs of a filter, on all its pages. `row` counts those of every prefix. */
+const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: JobState; readonly row: JobTypeRow }) => {
+  const hasCancelled = state === "dead" && row.cancelled !== undefined
   const jobs = prefix === undefined ? `all ${state} jobs` : `the ${state} jobs with this prefix`
   const subject = (
     <>
       All {state} jobs of type <code>{jobTypeName(type)}</code>{" "}
-      {prefix === undefined ? `(currently ${exact(total)})` : (
+      {prefix === undefined ? `(currently ${exact(row.counts[state])})` : (
         <>
           with the id prefix <code>{prefix}</code>
         </>
@@ -238,7 +240,7 @@ const BulkButtons = ({ prefix, state, total, type }: Filter & { readonly state: 
           question={`Requeue ${jobs}?`}
           {...withWarning({ operation: "jobs.requeueAll", type, state, prefix })}
         >
-          {subject} will return to pending.
+          {subject} will return to pending.{hasCancelled && " Cancelled jobs are skipped."}
         </MutationButton>
       )}
       <MutationButton
@@ -247,7 +249,7 @@ const BulkButtons = ({ prefix, state, total, type }: Filter & { readonly state: 
         question={`Remove ${jobs}?`}
         body={{ operation: "jobs.removeAll", type, state, prefix }}
       >
-        {subject} will be permanently deleted.
+        {subject} will be permanently deleted.{hasCancelled && " So will the cancelled ones."}
       </MutationButton>
     </>
   )

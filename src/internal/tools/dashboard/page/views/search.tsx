@@ -2,11 +2,11 @@
 // execution.
 import { useEffect, useRef } from "preact/hooks"
 import { type Row, useOperation } from "../api.ts"
-import { Badge, Card, Loaded, None, Page, Table } from "../components.tsx"
+import { Card, Loaded, None, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
 import { describeSubject, jobTypeName, SubjectLink } from "../links.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
-import { TONES } from "./jobTypes.tsx"
+import { StateBadge } from "./jobTypes.tsx"
 import { Health } from "./serverTable.tsx"
 import { StatusBadges } from "./workflows.tsx"
 
@@ -51,7 +51,11 @@ export const SearchBox = () => {
 
 const MatchState = ({ match }: { readonly match: Row<"tenants.search"> }) => {
   if (match._tag === "Server") return <Health row={match} />
-  if (match._tag === "Job") return match.state ? <Badge tone={TONES[match.state]}>{match.state}</Badge> : <None />
+  if (match._tag === "Job") {
+    return match.state
+      ? <StateBadge state={match.state} isCancelled={match.isCancelled} />
+      : <None />
+  }
   return match.status ? <StatusBadges row={{ status: match.status, isInterrupting: false }} /> : <None />
 }
 
