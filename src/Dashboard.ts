@@ -32,11 +32,13 @@ import type { IncomingMessage, ServerResponse } from "node:http"
 import { throwIfUnknownOption } from "./internal/base/options/unknownOptions.ts"
 import { suspendUserEffect } from "./internal/base/telemetry/defects.ts"
 import { captureContext, withCapturedContext } from "./internal/base/telemetry/userContext.ts"
+import { forOneTenant } from "./internal/store/tenant/otherTenant.ts"
 import { makeOperator } from "./internal/tools/admin/audit/auditedMutation.ts"
 import { type Access, type AccessPolicy, denyOnFailure, runRule } from "./internal/tools/dashboard/api/authorization.ts"
 import { makeMiddleware, nodeRequestOf } from "./internal/tools/dashboard/middleware.ts"
 import * as Routes from "./internal/tools/dashboard/routes.ts"
 import * as Source from "./internal/tools/dashboard/source.ts"
+import { makeTenantCheck } from "./internal/tools/dashboard/tenantCheck.ts"
 import type { Runtime } from "./promise/DgenPromise.ts"
 import type { Tenant } from "./Tenant.ts"
 
@@ -86,6 +88,9 @@ export interface Options<E, R> {
  * Adds the dashboard of a tenant to the application's HTTP router. Requires an `HttpRouter`, a `Tenant`, and the
  * services that `authorize` and `identify` use.
  *
+ * Call it once for each tenant. A layer that two tenants share dies when it is built for the second. If they share it
+ * together with its router, the second tenant's requests get status 500.
+ *
  * **Example** (Authorizing by a header that a proxy sets)
  *
  * The proxy must replace these headers in every request, or a customer could send them.
@@ -127,10 +132,11 @@ export const layer = <E = never, R = never>(
   // Ignoring a misspelt `readOnly` or `hosts` would widen the access.
   const names = ["authorize", "identify", "path", "readOnly", "values", "hosts", "cursorSecret"]
   throwIfUnknownOption("Dashboard", options, names)
-  return Layer.effectDiscard(Effect.gen(function*() {
+  const routes = Layer.effectDiscard(Effect.gen(function*() {
     const { authorize, cursorSecret, hosts, identify, path = "/dgen", readOnly = false, values = false } = options
     const router = yield* HttpRouter.HttpRouter
     const context = captureContext(yield* Effect.context<Exclude<R, HttpServerRequest | Scope.Scope>>())
+    const checkTenant = yield* makeTenantCheck(router)
     const source = yield* Source.make({ values, store: "", cursorSecret })
     const call = <A>(option: "authorize" | "identify", request: HttpServerRequest, run: () => Effect.Effect<A, E, R>) =>
       withCapturedContext(
@@ -141,7 +147,10 @@ export const layer = <E = never, R = never>(
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
       readOnly: readOnly || source.isReadOnly,
       authorize: (access) =>
-        Effect.orElseSucceed(call("authorize", access.request, () => runRule(authorize, access)), () => false),
+        Effect.andThen(
+          checkTenant,
+          Effect.orElseSucceed(call("authorize", access.request, () => runRule(authorize, access)), () => false)
+        ),
       identify: (request) =>
         Effect.map(
           call("identify", request, () => identify?.(request) ?? Effect.undefined),
@@ -150,6 +159,7 @@ export const layer = <E = never, R = never>(
     }
     yield* Routes.add(router, policy, source, { base: path.replace(/\/+$/, ""), session: undefined })
   }))
+  return forOneTenant("Dashboard.layer", routes)
 }
 
 /**

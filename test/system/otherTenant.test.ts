@@ -6,6 +6,7 @@ import { assert, it } from "@effect/vitest"
 import { Cause, Context, Effect, Exit, Layer, Logger, Schema, type Scope, Stream } from "effect"
 import {
   type Backend,
+  Dashboard,
   DgenPersistence,
   DgenProxy,
   DgenProxyServer,
@@ -16,7 +17,7 @@ import {
   SqliteBackend,
   Tenant
 } from "effect-dgen"
-import { HttpRouter, HttpServer } from "effect/http"
+import { HttpRouter, HttpServer, HttpServerRequest, HttpServerResponse } from "effect/http"
 import { HttpApi, HttpApiBuilder } from "effect/http-api"
 import { PersistedQueue } from "effect/persistence"
 import { RpcTest } from "effect/rpc"
@@ -230,4 +231,47 @@ test("shared HTTP handlers refuse a request that has the second tenant", functio
   })
   assert.deepStrictEqual([yield* statusIn(acme), yield* statusIn(yield* globex)], [200, 500])
   assert.match(log.join(), BOTH_TENANTS)
+})
+
+const dashboardAt = (path: `/${string}`) => Dashboard.layer({ path, authorize: () => Effect.succeed(true) })
+
+/** Sends a request with the services of the current fiber. Returns the tenant that the dashboard shows, or the status. */
+const askDashboard = Effect.fnUntraced(function*(url: string) {
+  const request = HttpServerRequest.fromWeb(new Request(`http://app${url}`, { headers: { host: "app" } }))
+  const app = (yield* HttpRouter.HttpRouter).asHttpEffect()
+  const response = yield* Effect.provideService(app, HttpServerRequest.HttpServerRequest, request)
+  if (response.status !== 200) return response.status
+  return ((yield* Effect.promise(() => HttpServerResponse.toWeb(response).json())) as any).tenant.join()
+})
+
+test("a dashboard that is shared with its router refuses the requests of the second tenant", function*(log) {
+  const { acme, globex } = yield* buildForBoth(Layer.provideMerge(dashboardAt("/dgen"), HttpRouter.layer))
+  const second = yield* globex
+  assert.strictEqual(yield* Effect.provide(askDashboard("/dgen/api/about"), acme), "acme")
+  for (const url of ["/dgen/", "/dgen/api/about", "/dgen/api/overview"]) {
+    assert.strictEqual(yield* Effect.provide(askDashboard(url), second), 500, url)
+  }
+  assert.match(log.join(), BOTH_TENANTS)
+})
+
+test("Dashboard.layer refuses to be shared by two tenants", function*() {
+  const inTenant = (layer: AnyLayer, id: string) => Layer.provide(layer, Tenant.layer([id]))
+  const shared = dashboardAt("/dgen")
+  const both = Layer.provide(inTenant(shared, "globex"), inTenant(shared, "acme"))
+  yield* assertRefused(Layer.build(Layer.provide(both, HttpRouter.layer)))
+})
+
+test("an HTTP server that has a tenant can serve the dashboards of other tenants", function*() {
+  const [app, billing] = [Tenant.layer(["app"]), Tenant.layer(["billing"])]
+  const ofBilling = () => Layer.provide(dashboardAt("/billing"), billing)
+  const arrangements: ReadonlyArray<AnyLayer> = [
+    Layer.provideMerge(Layer.merge(dashboardAt("/dgen"), ofBilling()), app),
+    Layer.merge(Layer.provideMerge(dashboardAt("/dgen"), app), ofBilling()),
+    // The billing tenant is first built outside the server's tenant, which has no dashboard.
+    Layer.provideMerge(ofBilling(), app).pipe(Layer.provide(Layer.provide(Layer.empty, billing)))
+  ]
+  for (const routes of arrangements) {
+    const shown = Effect.provide(askDashboard("/billing/api/about"), Layer.provideMerge(routes, HttpRouter.layer))
+    assert.strictEqual(yield* shown, "billing", `arrangement ${arrangements.indexOf(routes)}`)
+  }
 })

@@ -15,6 +15,9 @@ const storeOf = ({ notifier, storeIdentity }: Backend["Service"]): object => sto
 const hasSamePath = (a: TenantRuntime, b: TenantRuntime): boolean =>
   a.path.length === b.path.length && a.path.every((name, index) => name === b.path[index])
 
+export const isSameTenant = (a: TenantRuntime, b: TenantRuntime): boolean =>
+  storeOf(a.backend) === storeOf(b.backend) && hasSamePath(a, b)
+
 /**
  * Describes the mistake if a service that was built with `own` is used under `current`, and they are different tenants.
  * The text continues a sentence that begins with the name of the service.
@@ -24,9 +27,8 @@ export const describeOtherTenant = (
   current: TenantRuntime | undefined,
   secondTenantAdvice: string
 ): string | undefined => {
-  if (own === current || own === undefined || current === undefined) return undefined
+  if (own === current || own === undefined || current === undefined || isSameTenant(own, current)) return undefined
   const isSameStore = storeOf(own.backend) === storeOf(current.backend)
-  if (isSameStore && hasSamePath(own, current)) return undefined
   return `was built with the tenant ${JSON.stringify(own.path)}, but is used under the tenant ` +
     `${JSON.stringify(current.path)}${isSameStore ? "" : " of another store"}. Effect builds a layer only once, so ` +
     "build each tenant's whole layer with Tenant.makeMap or inside Layer.fresh. " +

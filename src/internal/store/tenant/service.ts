@@ -69,3 +69,8 @@ export const CurrentTenant: Context.Service<Tenant, TenantRuntime> = Context.Ser
  * request's tenant stays visible here.
  */
 export const ProvidedTenant = Context.Service<never, TenantRuntime>("effect-dgen/ProvidedTenant")
+
+/** The tenants that the current one hides, because its layer was provided inside theirs. */
+export const OuterTenants = Context.Reference<ReadonlyArray<TenantRuntime>>("effect-dgen/OuterTenants", {
+  defaultValue: () => []
+})
