@@ -162,7 +162,8 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
     | undefined
   /**
    * How long a job with undecodable data waits for a version of the application that can decode it, measured from when
-   * a worker first saw the job. After that the job is dead, with the reason in its `error`. The default is 10 minutes.
+   * a worker first saw the job. After that the job is dead, with the reason in its `error`. Data with a field that is
+   * newer than the worker's schema counts as undecodable. The default is 10 minutes.
    */
   readonly undecodableGrace?: Duration.Input | undefined
   /** Maximum number of running jobs of this type, across all processes. The default is `Infinity`. */

@@ -1,8 +1,9 @@
 /**
  * The stored form of a message in a server's queue: its payload, and what the process that handles it must know, such
  * as where to reply. It is the MessagePack array `[format, tag, payload, caller, trace, millis, id, timer, key,
- * checkedWith, isKeyIndexed?, expiresMillis?, lockCount?]`. A later release may append fields after all of these, which
- * this one ignores. Stored bytes can be corrupt, so `decode` validates them and describes the problem instead of throwing.
+ * checkedWith, isKeyIndexed?, expiresMillis?, lockCount?, timerSetMillis?]`. A later release may append fields after all of
+ * these, which this one ignores. Stored bytes can be corrupt, so `decode` validates them and describes the problem
+ * instead of throwing.
  *
  * A handler can _take the lock_ of its server, to continue outside a transaction in a _locked handler_ while other
  * messages wait. A _tenant layer_ is one process's instance of the library for a tenant.
@@ -65,6 +66,11 @@ export interface Envelope {
   readonly checkedWith?: number | undefined
   /** The time from which the message is dropped instead of being handled, by the sender's clock. */
   readonly expiresMillis?: number | undefined
+  /**
+   * The time at which the message's timer was set, whereas `millis` is the time of the firing. It is stored only if the
+   * payload has an undeclared field, whose age decides whether the message may run (`store/fields/newFields.ts`).
+   */
+  readonly timerSetMillis?: number | undefined
 }
 
 export const isExpired = ({ expiresMillis }: Pick<Envelope, "expiresMillis">, nowMillis: number): boolean =>
@@ -79,7 +85,10 @@ export const isIdempotencyKey = (value: unknown): value is string => {
 }
 
 /** The last fields are stored only as far as they are set. */
-const optionalFields = ({ expiresMillis, isKeyIndexed, lockCount }: Envelope) => {
+const optionalFields = ({ expiresMillis, isKeyIndexed, lockCount, timerSetMillis }: Envelope) => {
+  if (timerSetMillis !== undefined) {
+    return [isKeyIndexed === true, expiresMillis ?? null, lockCount ?? null, timerSetMillis]
+  }
   if (lockCount !== undefined) return [isKeyIndexed === true, expiresMillis ?? null, lockCount]
   if (expiresMillis !== undefined) return [isKeyIndexed === true, expiresMillis]
   return isKeyIndexed === true ? [true] : []
@@ -141,7 +150,8 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
         isKeyIndexed,
         checkedWith,
         expiresMillis,
-        lockCount
+        lockCount,
+        timerSetMillis: isTime(data[13]) ? data[13] : undefined
       })
     }
     if (!Array.isArray(caller)) return Result.fail("the message has an invalid caller")

@@ -168,21 +168,23 @@ export interface Step {
   readonly isField: boolean
 }
 
-/** Visits each field that decoding drops from a JSON value. The path is valid only during the call. */
+/**
+ * Visits each field of a JSON value that its schema does not declare. Decoding drops that field, unless `isKept` is true:
+ * `Schema.Struct({})` decodes any value to itself. The path is valid only during the call.
+ */
 export const visitUnknownFields = (
   shape: SchemaShape,
   data: unknown,
-  visit: (path: ReadonlyArray<Step>, value: unknown) => void,
+  visit: (path: ReadonlyArray<Step>, value: unknown, isKept: boolean) => void,
   path: Array<Step> = []
 ): void => {
   const target = resolveShape(shape, data)
   if (target === undefined) return
-  // `Schema.Struct({})` decodes any value to itself.
-  if (target.kind === "struct" && target.fields.size === 0 && target.rest === undefined) return
+  const isKept = target.kind === "struct" && target.fields.size === 0 && target.rest === undefined
   for (const [key, value] of Object.entries(data as JsonObject)) {
     const part = target.kind === "list" ? elementShape(target, Number(key)) : fieldShape(target, key)
     path.push({ key, isField: target.kind === "struct" && (target.rest === undefined || target.fields.has(key)) })
-    if (part === undefined) visit(path, value)
+    if (part === undefined) visit(path, value, isKept)
     else visitUnknownFields(part, value, visit, path)
     path.pop()
   }

@@ -13,8 +13,9 @@
  *
  * 1. Candidates are found with snapshot reads, but the row of each claimed job is read with a read conflict. Two
  *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
- * 2. A job with undecodable data is postponed and eventually becomes dead, so it does not block its queue. A job with a
- *    damaged row is skipped. A queue entry that matches no row is cleared (`storage/indexes.ts`).
+ * 2. A job with undecodable data is postponed and eventually becomes dead, so it does not block its queue. So is one whose
+ *    data has a field that is newer than this code. A job with a damaged row is skipped. A queue entry that matches no row is
+ *    cleared (`storage/indexes.ts`).
  * 3. A job whose leases keep expiring is a _suspect_: it may be crashing its process. To keep suspects apart from other
  *    jobs, the worker's `isolator` can refuse a job (`claim/poisonIsolation.ts`). A refused job whose last lease has
  *    expired moves to the lane of suspects. Any other ends the scan of its lane.
@@ -28,10 +29,14 @@ import type * as Random from "effect/Random"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { unpackValue } from "../../base/encoding/codec.ts"
+import { type FieldHistory, mayHaveNewField, readFieldHistory, type Receiver } from "../../store/fields/newFields.ts"
+import { UndecodableData } from "../definition/errors.ts"
 import { type Lane, LaneShares, type LaneSlots } from "../definition/lanes.ts"
-import { decodeData, isRateLimited, type JobScope } from "../definition/model.ts"
+import { decodeUnpacked, isRateLimited, type JobScope } from "../definition/model.ts"
 import { isLastAttempt } from "../definition/retry.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { dataMillisOf, getJobReceiver, PAYLOAD, payloadOf } from "../storage/dataFields.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { clearOrphan, isCurrentIndexKey, prefetchData, prefetchRows, tryLoad, writeJob } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
@@ -152,6 +157,7 @@ export class Scan {
   readonly #setup: ScanSetup
   readonly #selection: Selection
   readonly #declined: DeclinedJobs
+  readonly #receiver: Receiver
   readonly #claimed: Array<ClaimedJob> = []
   readonly #closedLanes = new Set<Lane>()
   #refusedSuspects = 0
@@ -161,11 +167,14 @@ export class Scan {
   /** The chosen jobs, until their data has been prefetched. */
   #idsToPrefetch: Array<Tuple.Element> = []
   #sharesLeases = false
+  /** Read at the first job whose data has an undeclared field. */
+  #fieldHistory: FieldHistory | undefined
 
   constructor(setup: ScanSetup) {
     const { hasKeyLimits, jobScope, random, request, runtime, typeLog, unkeyed } = setup
     const { claims } = runtime
     this.#setup = setup
+    this.#receiver = getJobReceiver(jobScope.model)
     this.#declined = new DeclinedJobs(runtime, jobScope.model, jobScope.tx.timeMillis)
     const pageRows = (count: number) => count + claims.reservations.size + this.#declined.size + 1
     this.#selection = new Selection(
@@ -303,7 +312,16 @@ export class Scan {
     }
     const { data } = yield* readData(tx, keys, id, row)
     this.#dataBytes += data.length
-    const decoded = decodeData(model, id, data)
+    const unpacked = unpackValue(data)
+    let decoded = decodeUnpacked(model, id, unpacked)
+    const payload = Result.isSuccess(decoded) ? payloadOf(model, Result.getOrThrow(unpacked)) : undefined
+    if (mayHaveNewField(tx, this.#receiver, PAYLOAD, payload)) {
+      this.#fieldHistory ??= yield* readFieldHistory(tx, this.#receiver)
+      const problem = this.#fieldHistory.describeNewField({ name: PAYLOAD, payload, millis: dataMillisOf(row) })
+      if (problem !== undefined) {
+        decoded = Result.fail(new UndecodableData({ type: model.type, id, field: "", problem }))
+      }
+    }
     if (Result.isSuccess(decoded)) {
       const token = makeFencingToken(tx, this.#claimed.length, this.#sharesLeases && mayShareLease(id))
       const started = start(jobScope, id, row, token, this.#setup.request.batchWaitMillis)

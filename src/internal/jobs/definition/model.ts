@@ -82,6 +82,7 @@ export interface JobTypeModel {
   readonly resultCodec?: Codec | undefined
   /** Returns the redaction mask, which says what parts of the data are secret. */
   readonly mask: () => Mask
+  readonly payload: JobPayload
   readonly leaseTimeoutMillis: number
   readonly retry: Schedule.Schedule<unknown, unknown>
   readonly maxAttempts: number
@@ -129,6 +130,14 @@ export interface JobTypeModel {
   readonly onExpired?:
     | ((jobScope: JobScope, id: Tuple.Element) => Effect.Effect<"remove" | "keep" | "again">)
     | undefined
+}
+
+/** The part of a job type's work whose fields the application declares. */
+export interface JobPayload {
+  /** It is `undefined` for a durable action without a payload. */
+  readonly schema: Schema.Constraint | undefined
+  /** The position of the payload, if the data and the mask are tuples that also have other parts. */
+  readonly index?: number
 }
 
 export interface JobTypeOptions {
@@ -284,6 +293,7 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
     schema,
     codec: getCodec(schema),
     mask: () => getMask(schema),
+    payload: { schema },
     // Long enough to inspect recent work, while still bounding the size of the store.
     retentionMillis: finished ?? Duration.toMillis("7 days"),
     // Dead jobs need an operator's decision, which can take weeks.
@@ -441,10 +451,17 @@ export const decodeData = (
   model: JobTypeModel,
   id: Tuple.Element,
   bytes: Uint8Array
+): Result.Result<any, UndecodableData> => decodeUnpacked(model, id, unpackValue(bytes))
+
+/** Like `decodeData`, for the result of `unpackValue`. */
+export const decodeUnpacked = (
+  model: JobTypeModel,
+  id: Tuple.Element,
+  unpacked: Result.Result<unknown, string>
 ): Result.Result<any, UndecodableData> =>
   Result.mapError(
     Result.flatMap(
-      Result.mapError(unpackValue(bytes), (problem) => ({ field: "", problem })),
+      Result.mapError(unpacked, (problem) => ({ field: "", problem })),
       model.codec.decode
     ),
     (problem) => new UndecodableData({ type: model.type, id, ...problem })

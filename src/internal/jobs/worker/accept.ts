@@ -14,8 +14,10 @@ import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { monotonicTimeMillis } from "../../base/time/clock.ts"
+import { declareFields } from "../../store/fields/newFields.ts"
 import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { awaitInterruptedWrite, withinWait } from "../../store/transaction/storeWaits.ts"
@@ -27,6 +29,7 @@ import { startMaintenance } from "../maintenance/rescuer.ts"
 import { ensureJobRetention } from "../maintenance/retention.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { parseTimeOption, release } from "../operations/operations.ts"
+import { getJobReceiver } from "../storage/dataFields.ts"
 import type { Job } from "../storage/job.ts"
 import { declareRetention } from "../storage/manifest.ts"
 
@@ -57,7 +60,7 @@ const claimOne = (
       runtime,
       (tx, attempt) =>
         Effect.flatMapEager(
-          declareRetention(tx, model),
+          allReads([declareRetention(tx, model), declareFields(tx, getJobReceiver(model))]),
           () => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, attempt)
         ),
       ({ jobs }) => {

@@ -18,13 +18,14 @@ import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { linkedRoot, messagingOptions, traced } from "../../base/telemetry/tracing.ts"
 import { captureContext, guardContext } from "../../base/telemetry/userContext.ts"
+import { declareFields } from "../../store/fields/newFields.ts"
 import { withRole } from "../../store/processes/registry.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import { registerName } from "../../store/tenant/names.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { SideEffectIdentities } from "../../store/transaction/identities.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
-import type { Transaction } from "../../store/transaction/service.ts"
+import { type Transaction, withAttempt } from "../../store/transaction/service.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { invalidOption, type JobTypeModel, parseOptions, requireHandler } from "../definition/model.ts"
 import { RegisteredWorkers } from "../definition/registries.ts"
@@ -32,6 +33,7 @@ import { PermanentFailure } from "../definition/retryErrors.ts"
 import { formatJobs, labelsOfType } from "../definition/typeNames.ts"
 import { keepRetentionStored } from "../maintenance/retention.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { getJobReceiver } from "../storage/dataFields.ts"
 import { getEarlierEnds, type Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
 import { type BatchResult, JobBatcher, type RunBatch } from "./batchWorker.ts"
@@ -125,9 +127,13 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   const destination = labels.server === undefined ? labels.type : `${labels.server}.${labels.type}`
   // The manifest is a row that tells admin tools which fields of the data are secret. `storeRole` records in the same
   // transaction that this process is a worker of the type.
+  const describeType = Effect.all([
+    withAttempt((tx) => declareFields(tx, getJobReceiver(model))),
+    writeJobManifest(model)
+  ], { concurrency: "unbounded", discard: true })
   const writeManifest = (storeRole: Effect.Effect<void, never, Transaction>) =>
     Effect.catchCauseIf(
-      transact(runtime.tenant, Effect.andThen(writeJobManifest(model), storeRole)),
+      transact(runtime.tenant, Effect.andThen(describeType, storeRole)),
       (cause) => !Cause.hasInterruptsOnly(cause),
       (cause) =>
         logWarning(
@@ -141,7 +147,7 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
     ["worker", model.type],
     (role) => forkScopedClean(Effect.interruptible(writeManifest(role)))
   )
-  yield* runtime.tenant.recovery.addStep(writeJobManifest(model))
+  yield* runtime.tenant.recovery.addStep(describeType)
   yield* keepRetentionStored(runtime.tenant, model)
   const run: RunHandler<E> = (job, trace, signals) => {
     const id = formatAttribute(job.id)

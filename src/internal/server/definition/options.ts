@@ -42,7 +42,8 @@ export interface Options {
   /**
    * How long an undecodable message (an unknown tag, or a payload with a different schema) stays at the head of the
    * queue, so that another version of the application can handle it. The period starts when the message is first seen,
-   * and later messages are blocked during it. Afterwards the message is treated as if its handler had crashed. Default:
+   * and later messages are blocked during it. Afterwards the message is treated as if its handler had crashed. A message
+   * with a field that is newer than this version's schema waits as long, and then becomes a dead letter. Default:
    * 10 minutes.
    */
   readonly undecodableGrace?: Duration.Input | undefined

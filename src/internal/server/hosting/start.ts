@@ -14,8 +14,10 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { limitCache } from "../../base/memory/cacheBudget.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { guardContext } from "../../base/telemetry/userContext.ts"
 import { ensureJobRetention } from "../../jobs/maintenance/retention.ts"
+import { declareFields } from "../../store/fields/newFields.ts"
 import { CurrentLocalHosts } from "../../store/messaging/localHosts.ts"
 import { ensureRemovalGauge } from "../../store/monitoring/removalGauge.ts"
 import { reportDelay } from "../../store/overload/delayGauge.ts"
@@ -37,6 +39,7 @@ import { serverRemovals } from "../features/events/nextRemovals.ts"
 import { registerHostIndexes, startBackfills } from "../features/indexes/backfill.ts"
 import { acquireOutboxWorker } from "../features/outbox/worker.ts"
 import { publishManifest } from "../storage/manifest.ts"
+import { getMessageReceiver } from "../storage/messageFields.ts"
 import { ActivationTable } from "./activationTable.ts"
 import { startBacklogSampler } from "./backlogSampler.ts"
 import { Host } from "./host.ts"
@@ -85,7 +88,9 @@ export const startHost = Effect.fnUntraced(
       return yield* Effect.as(closed.close, closed)
     }
     // The manifest is the stored description of the definition, for tools and guests.
-    const storeManifest = withAttempt((tx) => publishManifest(tx, definition))
+    const storeManifest = withAttempt((tx) =>
+      allReads([declareFields(tx, getMessageReceiver(definition)), publishManifest(tx, definition)])
+    )
     const register = Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition)))
     const hostScope = yield* forkTenantScope(tenant)
     // A role is an entry in the process registry that says what this process runs.

@@ -34,6 +34,7 @@ import { backgroundLoop, cappedBackoff } from "../../base/runtime/backgroundLoop
 import { forbidInDryRun } from "../../base/runtime/dryRun.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
+import { CurrentReceiverStarts } from "../fields/newFields.ts"
 import { guardOperation } from "../transaction/operationGuard.ts"
 import { findTenant, type FoundTenant, layerOfFound } from "./layer.ts"
 import { checkPath, failInvalid, formatTenantPath } from "./path.ts"
@@ -303,7 +304,10 @@ export const makeTenantMap = Effect.fnUntraced(function*<A, E, R>(
     return yield* failInvalid(`Tenant.makeMap: the backend ${name} cannot list tenants. Implement directory.list`)
   }
   const workers = new WorkerGroup()
-  const context = Context.add(captureContext(yield* Effect.context<Backend>()), CurrentWorkerGroup, workers)
+  const context = captureContext(yield* Effect.context<Backend>()).pipe(
+    Context.add(CurrentWorkerGroup, workers),
+    Context.add(CurrentReceiverStarts, new WeakMap())
+  )
   const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
   const tenants = new RunningTenants([...parent], lookup as unknown as Lookup<E>, context, scope)
   yield* Effect.addFinalizer(() => Effect.sync(() => tenants.isClosing = true))

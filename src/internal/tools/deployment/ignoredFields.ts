@@ -3,28 +3,12 @@
  * renamed to `comment`, old values still decode, but without their note, so decoding alone would not show the problem.
  */
 import type * as Schema from "effect/Schema"
-import { getSchemaShape, type Step, visitUnknownFields } from "../../base/encoding/unknownFields.ts"
-import { getMask } from "../../base/redaction/deriveMask.ts"
-import { child } from "../../base/redaction/mask.ts"
+import { getSchemaShape, visitUnknownFields } from "../../base/encoding/unknownFields.ts"
+import { formatFieldPath } from "../../base/redaction/fieldPath.ts"
 import type { Problem } from "./report.ts"
 
 /** Maximum number of fields that are named for one value. */
 const MAX_FIELDS = 20
-
-/** A struct can replace a record, whose keys are data. So a name that resembles an id or an address is not shown. */
-const FIELD_NAME = /^(?!.*\d{3})[\p{L}_$][\p{L}\d_$ -]{0,63}$/u
-
-/**
- * Formats the path of an ignored field, with `*` for each key that may be data. The last key is not in the schema, so
- * it is shown only if it looks like a field's name and is not inside a redacted value.
- */
-const formatPath = (schema: Schema.Top, path: ReadonlyArray<Step>): string => {
-  const parent = path.slice(0, -1).reduce((mask, { key }) => child(mask, key), getMask(schema))
-  const mayShowLast = !parent.includes("secret") && FIELD_NAME.test(path.at(-1)!.key)
-  return path.map(({ isField, key }, index) => isField && (index < path.length - 1 || mayShowLast) ? key : "*").join(
-    "."
-  )
-}
 
 /**
  * Returns a cause for each ignored field of `data`, a JSON value that `schema` decodes. `subject` names the value, and
@@ -40,8 +24,8 @@ export const describeIgnored = (
   if (codec === undefined) {
     return data === null || data === undefined ? [] : [`${subject} is stored, and the code declares none`]
   }
-  visitUnknownFields(getSchemaShape(codec), data, (path, value) => {
-    if (value !== null && paths.size < MAX_FIELDS) paths.add(formatPath(codec, path))
+  visitUnknownFields(getSchemaShape(codec), data, (path, value, isKept) => {
+    if (!isKept && value !== null && paths.size < MAX_FIELDS) paths.add(formatFieldPath(codec, path))
   })
   return Array.from(paths, (path) => `${subject} has the stored field "${path}", which its schema ignores`)
 }

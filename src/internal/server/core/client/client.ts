@@ -39,12 +39,7 @@ export const sendCall = (
   call: OutgoingCall,
   handle?: HandleDispatcher
 ) => {
-  const { route, dispatcher } = chooseRoute(
-    target,
-    operation,
-    call.checked.message.tag,
-    findDispatchers(target, handle)
-  )
+  const { route, dispatcher } = chooseRoute(target, operation, call.checked, findDispatchers(target, handle))
   // `send` continues in `localSend.ts` if the server runs here, and otherwise in `hosting/guestCalls.ts`.
   if (dispatcher !== undefined) return dispatcher.send(target.keys.ref, route, call)
   return runCall(target, call, (pending) => deliverQueued(target, pending))

@@ -9,6 +9,7 @@ import type * as Effect from "effect/Effect"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import type { ServerRef } from "../../../queue/readyIndex.ts"
 import type { Keyspace } from "../../../store/transaction/attempt/attempt.ts"
+import { hasUndeclaredField } from "../../storage/messageFields.ts"
 import type { Recipient } from "../../storage/target.ts"
 import type { OutgoingCall } from "./pendingCall.ts"
 
@@ -48,20 +49,26 @@ export interface CallDispatcher {
  * itself.
  */
 export const chooseRoute = (
-  { keys }: Recipient,
+  { definition, keys }: Recipient,
   operation: CallOperation,
-  tag: string,
+  { data, message: { tag } }: OutgoingCall["checked"],
   dispatchers: ReadonlyArray<CallDispatcher>
 ): { readonly route: Route; readonly dispatcher: CallDispatcher | undefined } => {
+  // A client with another protocol can send a field that the handlers lack. Only a consumer decides whether that may run.
+  const lacksField = (dispatcher: CallDispatcher) =>
+    dispatcher.definition !== definition && hasUndeclaredField(dispatcher.definition, tag, data)
   const owner = dispatchers.find((dispatcher) => dispatcher.owns(keys.ref))
   if (owner !== undefined) {
+    if (lacksField(owner)) return { route: "queued", dispatcher: owner }
     if (operation === "priorityCall") return { route: "priority", dispatcher: owner }
     return { route: owner.mayRunInline() ? "inline" : "queued", dispatcher: owner }
   }
   // A host is a guest for the servers of other hosts.
   const guest = dispatchers.find((dispatcher) => dispatcher.mayRunInline())
   // A guest must not lock a server. It may also lack the message, because the client can have another protocol.
-  if (guest?.definition.messages.get(tag)?.locks === false) return { route: "guest", dispatcher: guest }
+  if (guest?.definition.messages.get(tag)?.locks === false && !lacksField(guest)) {
+    return { route: "guest", dispatcher: guest }
+  }
   return { route: "queued", dispatcher: undefined }
 }
 

@@ -24,11 +24,13 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
+import { readFieldHistory } from "../../../store/fields/newFields.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import type { ServerHeader } from "../../storage/header.ts"
 import { clearQueuedKey } from "../../storage/idempotency/queuedKeys.ts"
+import { getMessageReceiver } from "../../storage/messageFields.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import { resetGauges } from "../instance/gauges.ts"
 import { isEnded, type ServerInstance, UnreadableState } from "../instance/instance.ts"
@@ -44,7 +46,7 @@ import { tryClearReadyMarker } from "../steps/readyMarker.ts"
 import { checkTimers, isTimerForNextBatch, recordTimerCheck, shouldCheckTimers } from "../steps/timerCheck.ts"
 import { keysToPrefetch, readHeaderAndQueue } from "./batchReads.ts"
 import { type BatchResult, type ConsumerState, CONTINUE, millisUntilNextTimer } from "./consumerState.ts"
-import { type DecodedEnvelope, decodeItem, handleUndecodable } from "./undecodable.ts"
+import { type DecodedEnvelope, decodeItem, handleUndecodable, needsFieldHistory } from "./undecodable.ts"
 
 /** Returns the transaction body of one batch. */
 export const batchBody = (
@@ -111,7 +113,10 @@ const processItems = Effect.fnUntracedEager(function*(
     envelopes[index] ??= Envelopes.decode(items[index]!.message)
     return envelopes[index]
   }
-  const first = decodeItem(server, items[0]!, envelopeAt(0))
+  const fields = needsFieldHistory(server, tx, envelopeAt(0))
+    ? yield* readFieldHistory(tx, getMessageReceiver(server.definition))
+    : undefined
+  const first = decodeItem(server, items[0]!, envelopeAt(0), fields)
   if (Result.isFailure(first)) return yield* handleUndecodable(server, tx, consumer, envelopeAt(0), first.failure)
   const clock = Context.get(context, Clock.Clock)
   // A timer can fire after `tx.timeMillis` was fixed. Its handler must not see a time before the due time.
@@ -125,7 +130,9 @@ const processItems = Effect.fnUntracedEager(function*(
     const item = items[index]
     if (item === undefined) return undefined
     if (index > 0 && isTimerForNextBatch(tx, clock, envelopeAt(index))) return undefined
-    const input = index === 0 ? first : decodeItem(server, item, envelopeAt(index))
+    // This function cannot wait for a read, so the next batch reads the history of the fields.
+    if (index > 0 && fields === undefined && needsFieldHistory(server, tx, envelopeAt(index))) return undefined
+    const input = index === 0 ? first : decodeItem(server, item, envelopeAt(index), fields)
     if (Result.isFailure(input) || !tryAcquireLockPermit(tx, consumer, input.success)) return undefined
     const { lockCount, payload, timer } = Result.getOrThrow(envelopeAt(index))
     return { input: input.success, data: payload, lockCount, timer, toEnvelope: () => item.message }

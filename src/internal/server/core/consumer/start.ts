@@ -14,6 +14,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Counters from "../../../base/encoding/counters.ts"
 import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
+import { declareFields } from "../../../store/fields/newFields.ts"
 import { withRole } from "../../../store/processes/registry.ts"
 import { registerName } from "../../../store/tenant/names.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
@@ -28,6 +29,7 @@ import { initialHeader, latestStateVersion, type ServerHeader } from "../../stor
 import { type ServerKeys, States } from "../../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../../storage/loadFailure.ts"
 import { writeManifest } from "../../storage/manifest.ts"
+import { getMessageReceiver } from "../../storage/messageFields.ts"
 import { addToServerList, decodeHeader, readState, withServerIdentity } from "../../storage/state.ts"
 import { writeHeader, writeState } from "../../storage/stateWrite.ts"
 import * as Clients from "../client/client.ts"
@@ -37,6 +39,16 @@ import { isEnded, type ServerInstance } from "../instance/instance.ts"
 import { indexInitialState } from "../steps/indexes.ts"
 import { consume } from "./consumer.ts"
 import type { QueueSampler } from "./queueSampler.ts"
+
+/**
+ * Stores the manifest, which describes the definition for tools that do not have its code. A handle with a consumer also
+ * stores the fields that it declares. One without is only a sender of queued messages.
+ */
+const describeDefinition = (tx: Attempt, definition: Definition, { consume }: Options): Effect.Effect<void> =>
+  Effect.asVoid(allReads([
+    consume ? declareFields(tx, getMessageReceiver(definition)) : Effect.void,
+    writeManifest(tx, definition)
+  ]))
 
 /**
  * Runs `init` and writes the initial state if needed. Returns the server's keys, using the tuid from `init` if it
@@ -51,8 +63,7 @@ const initialise = Effect.fnUntraced(function*(
 ) {
   const { definition } = behaviour
   const tx = yield* CurrentAttempt
-  // The manifest is the stored description of the definition, for tools that do not have its code.
-  yield* writeManifest(tx, definition)
+  yield* describeDefinition(tx, definition, options)
   const invoker = new HandlerInvoker({ definition, keys: defaultKeys }, tx, yield* Effect.context<never>())
   const { logs } = invoker
   const init = invoker.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
@@ -116,7 +127,7 @@ export const restoreServer = (server: ServerInstance, options: Options) =>
     return Effect.flatMap(tx.get(keys.header), (header) =>
       header === undefined && options.consume && !isEnded(server)
         ? Effect.setContext(create, Context.add(context, CurrentAttempt, tx))
-        : writeManifest(tx, behaviour.definition))
+        : describeDefinition(tx, behaviour.definition, options))
   })
 
 /** Forks the consumer as in-flight work, so that shutdown waits for it. */

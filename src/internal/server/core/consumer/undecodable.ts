@@ -7,6 +7,9 @@
  * 1. A message that another version may be able to decode stays at the head of the queue for `undecodableGrace`,
  *    without a failed delivery attempt. The grace period starts when a consumer first sees the message, and that time
  *    is stored in the queue item. Each consumer also limits the period by its own monotonic clock.
+ * 2. A message with a field that is newer than this code waits in the same way (`store/fields/newFields.ts`). After the
+ *    grace period it becomes a dead letter, and further such messages become dead letters at once. After a rollback, a
+ *    repeating timer would otherwise block its server for one grace period after another.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -15,9 +18,12 @@ import { monotonicTimeMillis } from "../../../base/time/clock.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import { formatId, formatStamp } from "../../../queue/ids.ts"
 import { describeProblem } from "../../../queue/itemHeader.ts"
+import { DeadLetterRows } from "../../../queue/layout.ts"
 import * as Queue from "../../../queue/queue.ts"
+import { type FieldHistory, mayHaveNewField, NEW_FIELD_ADVICE } from "../../../store/fields/newFields.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
+import { getMessageReceiver } from "../../storage/messageFields.ts"
 import { acceptTimerMessage } from "../../storage/timers/validity.ts"
 import { deadLetterItem } from "../deadLetters/attempts.ts"
 import { type DecodeFailure, decodeIncoming, HandlerCrash, type IncomingMessage } from "../handlers/invoke.ts"
@@ -33,18 +39,48 @@ import { recordRetryTime } from "./pendingWork.ts"
 const INITIAL_DELAY_MILLIS = 1_000
 const MAX_DELAY_MILLIS = 30_000
 
+/** Number of rows in which a server looks for a dead letter with a new field. */
+const RECENT_DEAD_LETTER_ROWS = 32
+
 /** The envelope of a queued message, or the reason why it cannot be decoded. */
 export type DecodedEnvelope = Result.Result<Envelopes.Envelope, string>
+
+/** Returns whether a message may have a new field, so that `decodeItem` needs the history of the fields. */
+export const needsFieldHistory = ({ definition }: ServerInstance, tx: Attempt, envelope: DecodedEnvelope): boolean =>
+  Result.isSuccess(envelope) &&
+  mayHaveNewField(tx, getMessageReceiver(definition), envelope.success.tag, envelope.success.payload)
 
 /** Decodes a queue item into a handler's input. */
 export const decodeItem = (
   server: ServerInstance,
   item: Queue.Item,
-  envelope: DecodedEnvelope
-): Result.Result<IncomingMessage, DecodeFailure> =>
-  Result.isSuccess(envelope)
-    ? decodeIncoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? formatStamp(item.stamp))
-    : Result.fail({ tag: undefined, problem: envelope.failure, mayBeOtherVersion: false })
+  envelope: DecodedEnvelope,
+  fields: FieldHistory | undefined
+): Result.Result<IncomingMessage, DecodeFailure> => {
+  if (Result.isFailure(envelope)) {
+    return Result.fail({ tag: undefined, problem: envelope.failure, mayBeOtherVersion: false })
+  }
+  const { id, millis, payload, tag, timerSetMillis } = envelope.success
+  const decoded = decodeIncoming(server, envelope.success, item.attempts + 1, id ?? formatStamp(item.stamp))
+  if (fields === undefined || Result.isFailure(decoded)) return decoded
+  const newField = fields.describeNewField({ name: tag, payload, millis: timerSetMillis ?? millis })
+  if (newField === undefined) return decoded
+  const problem = `in the message "${tag}", ${newField}`
+  return Result.fail({ tag, problem, mayBeOtherVersion: true, lacksFieldSinceMillis: fields.sinceMillis })
+}
+
+/**
+ * Returns whether a message with a new field has already waited in vain for this version to be replaced. Only the latest
+ * dead letters are read. If others have displaced that message, the server waits once more.
+ */
+const hasWaitedInVain = ({ keys }: ServerInstance, tx: Attempt, sinceMillis: number): Effect.Effect<boolean> =>
+  Effect.map(
+    DeadLetterRows.of(keys).range(tx, { limit: RECENT_DEAD_LETTER_ROWS, reverse: true, snapshot: true }),
+    (rows) =>
+      rows.some(({ value }) =>
+        value !== undefined && value.millis >= sinceMillis && value.cause.endsWith(NEW_FIELD_ADVICE)
+      )
+  )
 
 /** Handles an undecodable message at the head of the queue. */
 export const handleUndecodable = Effect.fnUntraced(function*(
@@ -60,13 +96,12 @@ export const handleUndecodable = Effect.fnUntraced(function*(
   exemptFromComparison(tx)
   const dropped = yield* dropIfExpired(server, tx, item)
   if (dropped !== undefined) return { _tag: "Continue", ...dropped }
-  if (undecodable.isInvalid === true) {
-    Queue.take(tx, server.keys, [item])
-    return { _tag: "Continue", deadLetter: yield* deadLetterItem(server, tx, item, undecodable.problem) }
-  }
-  const delayMillis = undecodable.mayBeOtherVersion
-    ? yield* nextDelayMillis(server, tx, consumer, item, undecodable.problem)
-    : 0
+  if (undecodable.isInvalid === true) return yield* takeAsDeadLetter(server, tx, item, undecodable)
+  const { lacksFieldSinceMillis } = undecodable
+  const hasNewField = lacksFieldSinceMillis !== undefined
+  const mayWait = undecodable.mayBeOtherVersion &&
+    !(hasNewField && (yield* hasWaitedInVain(server, tx, lacksFieldSinceMillis)))
+  const delayMillis = mayWait ? yield* nextDelayMillis(server, tx, consumer, item, undecodable.problem) : 0
   if (delayMillis > 0) {
     consumer.watchLoop?.watch(tx, item.keys[0]!)
     const lifeMillis = (decoded?.expiresMillis ?? Infinity) - tx.timeMillis
@@ -75,11 +110,22 @@ export const handleUndecodable = Effect.fnUntraced(function*(
   const timer = decoded?.timer
   const isStaleTimer = timer !== undefined && !(yield* acceptTimerMessage(tx, server.keys, timer))
   if (!isStaleTimer) {
+    if (hasNewField) return yield* takeAsDeadLetter(server, tx, item, undecodable)
     return yield* Effect.fail(new HandlerCrash(undecodable.tag, Cause.die(new Error(undecodable.problem))))
   }
   Queue.take(tx, server.keys, [item])
   return CONTINUE
 })
+
+const takeAsDeadLetter = (
+  server: ServerInstance,
+  tx: Attempt,
+  item: Queue.Item,
+  { problem }: DecodeFailure
+): Effect.Effect<BatchResult> => {
+  Queue.take(tx, server.keys, [item])
+  return Effect.map(deadLetterItem(server, tx, item, problem), (deadLetter) => ({ _tag: "Continue", deadLetter }))
+}
 
 /**
  * Returns the delay before an undecodable message is read again, or 0 if its grace period has ended. If no consumer has

@@ -144,6 +144,8 @@ export interface DecodeFailure {
    * payload was validated against the description of this version's schema, but does not decode with the schema itself.
    */
   readonly isInvalid?: boolean
+  /** Set if the payload has a field that is newer than this version. It is the time since which this version has run. */
+  readonly lacksFieldSinceMillis?: number
 }
 
 /** Looks up the tag of an envelope (a message in its stored form) in the definition, and decodes its payload. */

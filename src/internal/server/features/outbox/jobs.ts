@@ -86,6 +86,7 @@ const makeActionJobModel = (definition: Definition, action: Action): Jobs.JobTyp
   resultCodec: action.durable!.success && resultCodec(getCodec(action.durable!.success)),
   // Of the three parts of the data, only the payload can have secrets that tools must hide.
   mask: () => tuple(ANY, getMask(action.payload), ANY),
+  payload: { schema: action.payload, index: 1 },
   onEnded: advanceOutbox(definition.name, action.tag),
   // Lets the worker prefetch what `onEnded` reads.
   readsOfEnd: (tx, { tuid }: DurableActionData) => readsOfAdvance(tx, definition.name, tuid),

@@ -36,6 +36,7 @@ import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
 import { openAgenda, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
 import type { ServerKeys } from "../layout.ts"
+import { hasUndeclaredField } from "../messageFields.ts"
 import type { Recipient } from "../target.ts"
 import * as TimerMessages from "./messages.ts"
 import { toOccurrences } from "./options.ts"
@@ -93,7 +94,7 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   const earliest = yield* readSomeTimers(agenda, INITIAL_READ_ROWS)
   const earliestDueMillis = earliest.rows[0]?.due ?? Infinity
   const { bytes, processedCount, dueMillis: nextDueMillis } = earliestDueMillis <= tx.timeMillis
-    ? yield* enqueueDueTimers(agenda, keys, earliest, warnings)
+    ? yield* enqueueDueTimers(agenda, server, earliest, warnings)
     : { bytes: 0, processedCount: 0, dueMillis: earliestDueMillis }
   const wasRescheduled = processedCount === 0 && earliestDueMillis < Infinity &&
     (yield* rescheduleSkewedTimers(agenda, keys, rescheduleState, warnings))
@@ -127,11 +128,12 @@ type EnqueueResult = Pick<TimerFireResult, "bytes" | "processedCount"> & { reado
 /** Enqueues the messages of the earliest due timers, up to the limits of one transaction. */
 const enqueueDueTimers = Effect.fnUntraced(function*(
   agenda: Agenda,
-  keys: ServerKeys,
+  server: Recipient,
   earliest: SomeTimers,
   warnings: Array<string>
 ): Effect.fn.Return<EnqueueResult> {
   const { tx } = agenda
+  const { keys } = server
   const now = tx.timeMillis
   let bytes = 0
   let enqueuedCount = 0
@@ -167,7 +169,7 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
     const occurrence = unhandled.includes(timer) ? undefined : selectOccurrence(timer, occurrences, now)
     if (occurrence !== undefined) {
       enqueuedCount++
-      enqueueTimerMessage(tx, keys, timer, occurrence)
+      enqueueTimerMessage(tx, server, timer, occurrence)
     }
     const next = occurrences?.next(now)
     if (next === undefined) {
@@ -191,9 +193,12 @@ const selectOccurrence = (timer: StoredTimer, occurrences: RecurrenceRule | unde
 }
 
 /** Changes a timer's message. An undecodable one stays, so that the consumer treats it like any other. */
-const changeMessage = ({ message }: StoredTimer, change: (id: string | undefined) => Partial<Envelopes.Envelope>) => {
+const changeMessage = (
+  { message }: StoredTimer,
+  change: (envelope: Envelopes.Envelope) => Partial<Envelopes.Envelope>
+) => {
   const envelope = Envelopes.tryDecode(message)
-  return envelope === undefined ? message : Envelopes.encode({ ...envelope, ...change(envelope.id) })
+  return envelope === undefined ? message : Envelopes.encode({ ...envelope, ...change(envelope) })
 }
 
 /**
@@ -206,12 +211,14 @@ const messageIdOfFiring = (baseId: string, { recurrence }: StoredTimer, due: num
   return deriveIdentity(baseId, "due", "every" in recurrence ? (due - recurrence.start) / recurrence.every : due)
 }
 
-const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, due: number): void => {
+const enqueueTimerMessage = (tx: Attempt, { definition, keys }: Recipient, timer: StoredTimer, due: number): void => {
   const source = { id: timer.id, due, generation: timer.generation, isDetached: false }
-  const message = changeMessage(
-    timer,
-    (baseId) => ({ id: baseId && messageIdOfFiring(baseId, timer, due), timer: source, millis: tx.timeMillis })
-  )
+  const message = changeMessage(timer, ({ id, millis, payload, tag }) => ({
+    id: id && messageIdOfFiring(id, timer, due),
+    timer: source,
+    millis: tx.timeMillis,
+    timerSetMillis: hasUndeclaredField(definition, tag, payload) ? millis : undefined
+  }))
   const item = Queue.push(tx, keys, message)
   if (timer.recurrence !== undefined) TimerMessages.track(tx, keys, timer.generation, item)
 }
@@ -266,7 +273,7 @@ const rescheduleSkewedTimers = Effect.fnUntraced(function*(
       const record = yield* agenda.findTimer(timer.id)
       if (next === undefined || !isStillPending(timer, record)) continue
       // The timer may fire again for times for which it has fired, and no two messages may have the same identity.
-      const message = changeMessage(timer, (baseId) => ({ id: baseId && deriveIdentity(baseId, "rescheduled") }))
+      const message = changeMessage(timer, ({ id }) => ({ id: id && deriveIdentity(id, "rescheduled") }))
       yield* reschedule(agenda, { ...timer, message }, record, next, MAX_TIMERS_PER_TRANSACTION + count)
       count++
       bytes += timer.message.length

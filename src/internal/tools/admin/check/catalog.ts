@@ -6,6 +6,7 @@
 import * as JobLayout from "../../../jobs/definition/layout.ts"
 import * as JobCleaner from "../../../jobs/maintenance/cleaner.ts"
 import * as CancelHints from "../../../jobs/storage/cancelHints.ts"
+import * as JobFields from "../../../jobs/storage/dataFields.ts"
 import * as DelayCounts from "../../../jobs/storage/delayCounts.ts"
 import * as FailingJobs from "../../../jobs/storage/failingJobs.ts"
 import * as JobLeases from "../../../jobs/storage/leaseRecords.ts"
@@ -35,6 +36,7 @@ import * as Idempotency from "../../../server/storage/idempotency/records.ts"
 import * as Server from "../../../server/storage/layout.ts"
 import * as LoadFailures from "../../../server/storage/loadFailure.ts"
 import * as Manifest from "../../../server/storage/manifest.ts"
+import * as MessageFields from "../../../server/storage/messageFields.ts"
 import * as Timers from "../../../server/storage/timers/storage.ts"
 import * as Activity from "../../../store/monitoring/activityRows.ts"
 import * as Audit from "../../../store/monitoring/auditRows.ts"
@@ -76,6 +78,7 @@ export const TABLES = tablesOf([
   NotificationLog,
   LoadFailures,
   Manifest,
+  MessageFields,
   Indexes,
   Events,
   Projections,
@@ -96,6 +99,7 @@ export const TABLES = tablesOf([
   JobSettings,
   JobCleaner,
   JobManifest,
+  JobFields,
   Schedules,
   Outboxes,
 
