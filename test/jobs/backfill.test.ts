@@ -1,6 +1,6 @@
 /** Tests the run of a past occurrence of a schedule, and the problem of a schedule that no process runs. */
 import { assert, describe } from "@effect/vitest"
-import { Clock, type Duration, Effect, Schema } from "effect"
+import { Clock, type Duration, Effect, Logger, Schema } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
 import { scheduleOperations } from "../../src/internal/tools/admin/jobs/schedules.ts"
 import { printMutation } from "../../src/internal/tools/cli/commands/adminOperations.ts"
@@ -40,6 +40,34 @@ const setUp = (retention: Retention = { finished: Infinity }) => {
 
 const assertRefused = <R>(request: Effect.Effect<unknown, { readonly message: string }, R>, text: string) =>
   Effect.map(Effect.flip(request), ({ message }) => assert.include(message, text))
+
+describe("the log after a downtime", () => {
+  const at = (count: number) => new Date(minute(count)).toISOString()
+  const cases: ReadonlyArray<readonly [options: CronOptions, restartMinute: number, expected: string | undefined]> = [
+    [{}, 1.5, undefined],
+    [{}, 3.5, `2 missed occurrences, from ${at(1)} to ${at(2)}`],
+    [{ cron: "* 1-59 * * * *" }, 30.5, `more than 1000 missed occurrences, from ${at(1)}`],
+    [{ missed: "skip" }, 2.5, `1 missed occurrence, at ${at(1)}`],
+    [{ missed: "all" }, 3.5, undefined],
+    [{ missed: "all", missedLimit: 2 }, 5.5, `3 missed occurrences, from ${at(1)} to ${at(3)}`],
+    [{ missed: "all", catchUpWindow: "5 minutes" }, 9.5, `9 missed occurrences, from ${at(1)} to ${at(9)}`]
+  ]
+  for (const [options, restartMinute, expected] of cases) {
+    const title = `with ${JSON.stringify(options)}, a start at minute ${restartMinute} names ${expected ?? "nothing"}`
+    memoryTest(title, function*() {
+      const { start } = setUp()
+      const lines: Array<string> = []
+      const logger = Logger.layer([Logger.make(({ message }) => lines.push(String(message)))])
+      yield* Effect.all([Effect.flatten(start(options)), sleepUntil(minute(restartMinute))])
+      yield* Effect.provide(Effect.all([start(options), Effect.sleep("70 seconds")]), logger)
+      const leftOut = lines.filter((line) => line.includes("left out"))
+      assert.lengthOf(leftOut, expected === undefined ? 0 : 1)
+      if (expected === undefined) return
+      assert.include(leftOut[0], expected)
+      assert.include(leftOut[0], `effect-dgen schedules run '"exports"' '"report"' --at ${at(1)}`)
+    })
+  }
+})
 
 describe("a backfill", () => {
   memoryTest("a missed occurrence runs once, with its own id and time", function*() {

@@ -412,7 +412,7 @@ jobsSuite("schedules", ({ timed }) => {
           yield* untilSchedule((schedule) => schedule?.lastMillis === now)
           const expected = Array.from({ length: count }, (_, i) => now - (count - 1 - i) * 1_000)
           assert.deepStrictEqual(yield* occurrencesWithJobs, expected)
-          yield* untilTrue(() => lines.some((line) => line.includes(`latest ${count}`)))
+          yield* untilTrue(() => lines.some((line) => line.includes(`missedLimit: ${count}`)))
         })
       )
     )

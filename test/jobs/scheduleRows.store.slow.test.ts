@@ -235,7 +235,7 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
     withLog((lines) =>
       Effect.map(outage("0 0 * * *", "*/2 * * * *", 64), (minutes) => {
         assert.deepStrictEqual(minutes, [])
-        assert.match(lines.join(), /skips its occurrences from 2030-01-15T12:02:00.000Z to 2030-01-15T13:04/)
+        assert.match(lines.join(), /left out \d+ missed occurrences, from 2030-01-15T12:02:00.000Z to 2030-01-15T13:04/)
       })
     )
   )

@@ -14,7 +14,7 @@
  * 1. The transaction that adds the jobs also reads and writes the row, so each occurrence is handled at most once
  *    across all processes.
  * 2. An occurrence is missed if it was not handled before the next occurrence or within a minute. The `missed` option
- *    decides whether it gets a job, unless the schedule restarts (`watermark.ts`).
+ *    decides whether it gets a job, unless the schedule restarts (`watermark.ts`). Those that get none are logged.
  * 3. With `overlap: "skip"`, no job is added until the previous job has ended, as well as any older job of the schedule
  *    that was requeued. An occurrence in that time gets no job. A run that an operator has requested waits in the row.
  * 4. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
@@ -65,6 +65,7 @@ import { deferredWrites } from "../storage/deferredWrites.ts"
 import { prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { hasEnded } from "../storage/parents.ts"
 import { type Row, Schedules } from "../storage/scheduleRow.ts"
+import { describeLeftOut } from "./leftOut.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import {
   effectiveCatchUpWindow,
@@ -128,7 +129,6 @@ interface DueOccurrences {
   readonly occurrences: ReadonlyArray<number>
   readonly watermarkMillis: number
   readonly hasMore: boolean
-  readonly warning?: string
 }
 
 /** Selects the occurrences to run after the time `from`, and computes the new watermark. */
@@ -142,12 +142,10 @@ const selectOccurrences = Effect.fnUntraced(function*(
   if (schedule.missed === "all") {
     const start = isCatchingUp ? from : yield* catchUpStart(schedule.recurrence, from, now, schedule.missedLimit)
     const occurrences = occurrencesBetween(schedule.recurrence, start, now, MAX_OCCURRENCES_PER_TRANSACTION)
-    const skipped = `skipped missed occurrences up to ${formatTime(start)}`
     return {
       occurrences,
       watermarkMillis: occurrences.at(-1) ?? start,
-      hasMore: occurrences.length === MAX_OCCURRENCES_PER_TRANSACTION,
-      ...start === from ? {} : { warning: `${skipped} and catches up only the latest ${schedule.missedLimit}` }
+      hasMore: occurrences.length === MAX_OCCURRENCES_PER_TRANSACTION
     }
   }
   const latest = latestDue(schedule.recurrence, schedule.missed, from, now)
@@ -255,7 +253,7 @@ const runIteration = Effect.fnUntraced(function*(
     return { ...state, wakeAtMillis: now, logEntries: [] }
   }
 
-  const { from, warning } = resolveStart(schedule, stored, state, now)
+  const { from, handledMillis = from, warning } = resolveStart(schedule, stored, state, now)
   const row = stored?.value
   const isPaused = row?.isPaused === true
   const due: DueOccurrences = isPaused
@@ -293,7 +291,9 @@ const runIteration = Effect.fnUntraced(function*(
   const nextMillis = isPaused ? Infinity : updated.nextMillis ?? Infinity
   const windowMillis = nextMillis === Infinity ? Infinity : effectiveCatchUpWindow(schedule, due)
   const nextHeartbeatMillis = now + heartbeatDelay(clock, schedule, windowMillis)
-  const warnings = [warning, due.warning].filter((message) => message !== undefined)
+  const leftOutUntil = due.occurrences.length === 0 ? due.watermarkMillis : due.occurrences[0]! - 1
+  const leftOut = isPaused ? undefined : describeLeftOut(model.type, schedule, handledMillis, leftOutUntil)
+  const warnings = [warning, leftOut].filter((message) => message !== undefined)
   return {
     handledBy,
     watermarkMillis: due.watermarkMillis,

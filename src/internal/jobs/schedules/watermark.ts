@@ -57,6 +57,8 @@ export interface LocalProgress {
 /** The time after which occurrences must be handled, and a warning if the schedule restarts. */
 interface Start {
   readonly from: number
+  /** If the restart leaves occurrences out, the time up to which all were handled. */
+  readonly handledMillis?: number | undefined
   readonly warning?: string
 }
 
@@ -96,7 +98,7 @@ export const resolveStart = (
   // have slept or its clock may have jumped.
   const minGapMillis = watermarkMillis === undefined ? 0 : MAX_MISSED_HEARTBEATS * heartbeatInterval(schedule)
   if (now - row.heartbeatMillis > Math.max(minGapMillis, effectiveCatchUpWindow(schedule, row))) {
-    return restartAfterGap(row, now)
+    return restartAfterGap(row, row.watermarkMillis, now)
   }
   // A process whose clock is behind may have restarted the schedule and stored a watermark in the past. Such a
   // watermark must not trigger a catch-up.
@@ -114,8 +116,9 @@ export const effectiveCatchUpWindow = (
   return Math.max(catchUpWindowMillis, second === undefined ? 0 : 2 * (second - first!))
 }
 
-const restartAfterGap = (row: Row, now: number): Start => ({
+const restartAfterGap = (row: Row, handledMillis: number, now: number): Start => ({
   from: now,
+  handledMillis,
   warning: `was restarted because no process has run it since ${formatTime(row.heartbeatMillis)}`
 })
 
@@ -134,17 +137,16 @@ const resolveStartAfterOtherExpression = (
   }
   // This expression was displaced but has not been retired, so it catches up.
   if (own !== undefined && own.overdueMillis > row.heartbeatMillis) {
-    if (now - row.heartbeatMillis > effectiveCatchUpWindow(schedule, own)) return restartAfterGap(row, now)
+    if (now - row.heartbeatMillis > effectiveCatchUpWindow(schedule, own)) {
+      return restartAfterGap(row, own.watermarkMillis, now)
+    }
     return { from: Math.min(own.watermarkMillis, now) }
   }
   // An occurrence that both expressions have must not be lost between the old process and the new one.
   const isShared = row.nextMillis !== undefined && isLatestOccurrence(schedule, row.nextMillis, now)
   const from = isShared ? row.nextMillis - 1 : now
   const warning = `was restarted because its expression changed from ${row.expression} (${row.timeZone})`
-  const firstSkipped = own && schedule.recurrence.next(own.watermarkMillis)
-  if (firstSkipped === undefined || firstSkipped > from) return { from, warning }
-  const skipped = `It skips its occurrences from ${formatTime(firstSkipped)} to ${formatTime(from)}`
-  return { from, warning: `${warning}. ${skipped}. Add a missing job with \`schedules run --at\`` }
+  return { from, handledMillis: own?.watermarkMillis, warning }
 }
 
 /** Returns the progress of this process's expression, if another expression has displaced it from the row. */
