@@ -37,6 +37,7 @@ import type {
   JobNotFound,
   JobTooLarge,
   ParentNotFound,
+  ResultLost,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
 import type { FinalData } from "./internal/jobs/definition/finalData.ts"
@@ -79,6 +80,7 @@ export {
   JobNotFound,
   JobTooLarge,
   ParentNotFound,
+  ResultLost,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
 export { type FinalData, finalData } from "./internal/jobs/definition/finalData.ts"
@@ -509,13 +511,16 @@ export interface JobType<in out A> {
     id: Tuple.Element
   ): Effect.Effect<ReadonlyArray<Dependencies.Parent>, JobNotFound, Transaction>
 
-  /** Returns a job's parents of the type `parentType`, with the final data of each finished parent. */
+  /**
+   * Returns a job's parents of the type `parentType`, with the final data of each finished parent. Fails with `ResultLost`
+   * if that data was too large to copy, and its parent has been removed, replaced or resubmitted.
+   */
   results<B>(
     id: Tuple.Element,
     parentType: JobType<B>
   ): Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UndecodableData,
+    JobNotFound | ResultLost | UndecodableData,
     Transaction
   >
 

@@ -155,7 +155,7 @@ const resultTests = ({ live, timed }: Harness) => {
   )
 
   live(
-    "a large result is read from the parent, and is available only while the parent exists",
+    "a large result is read from the parent, and reading it fails once the parent is resubmitted or removed",
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("long")
       const long = { url: "é".repeat(100_000), done: 1 }
@@ -163,8 +163,12 @@ const resultTests = ({ live, timed }: Harness) => {
       yield* transact(Children.add("s", { of: "" }, { dependsOn: { job: Parents, id: 0 } }))
       yield* finishNext(Parents, long)
       assert.deepStrictEqual((yield* transact(Children.results("s", Parents)))[0]!.data, long)
-      yield* transact(Parents.remove(0))
-      assert.strictEqual((yield* transact(Children.results("s", Parents)))[0]!.state, "removed")
+      for (const lose of [Parents.add(0, { ...long, done: 0 }, { ifExists: "resubmit" }), Parents.remove(0)]) {
+        yield* transact<unknown, unknown, never>(lose)
+        const error = yield* Effect.flip(transact(Children.results("s", Parents)))
+        assert.instanceOf(error, Jobs.ResultLost)
+        assert.include(error.message, "long parents")
+      }
     })
   )
 

@@ -3,6 +3,7 @@ import { Deferred, Effect, Exit, HashMap, Layer, Random, Schema, type Scope } fr
 import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, StateCodec, Tenant, Transaction } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { CleanerCursor } from "../../../src/internal/jobs/maintenance/cleaner.ts"
+import { digestOfId, ResultReaders } from "../../../src/internal/jobs/storage/parents.ts"
 import { ReconcilerCursor } from "../../../src/internal/server/hosting/reconciler.ts"
 import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
@@ -292,6 +293,7 @@ const hints = inProcess(transact(Effect.map(CurrentAttempt, (tx) => {
   tx.set(keys.backoff, Backoff.value.encode({ ticket: 1n, millis: 5, id: "crashed" }))
   ReconcilerCursor.in(tx.prefix, []).set(tx, [], keys.prefix)
   CleanerCursor.in(tx.prefix, ["parts"]).set(tx, ["dead"], { position: Uint8Array.of(0x14), passStartMillis: 1 })
+  ResultReaders.in(tx.prefix, ["parts"]).set(tx, [digestOfId("plan"), "parts", 1], null)
 })))
 
 export const scenario = Effect.all([

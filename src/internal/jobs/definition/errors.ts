@@ -64,6 +64,27 @@ export class ParentNotFound
 }
 
 /**
+ * A parent has finished, but its result is gone. Data above 60,000 bytes stays in the parent, and is lost if someone
+ * removes, replaces or resubmits that job. Retention keeps such a parent while a dependent has not finished.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class ResultLost extends Schema.TaggedError<ResultLost>("effect-dgen/Jobs/ResultLost")("ResultLost", {
+  ...jobFields,
+  parentType: Schema.Unknown,
+  parentId: Schema.Unknown
+}) {
+  override get message(): string {
+    const parent = formatJob({ type: this.parentType, id: this.parentId })
+    return `${
+      formatJob(this)
+    } needs the result of ${parent}, which was removed, replaced or resubmitted after it had ` +
+      "finished. Wait until a resubmitted parent has finished again. Otherwise remove this job, and add both jobs again"
+  }
+}
+
+/**
  * The caller no longer has the job's lease: the job was finished, removed or released, or its lease expired. Nothing
  * was written. Stop working on the job.
  *

@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { InvalidOption, UndecodableData } from "../definition/errors.ts"
+import { type InvalidOption, ResultLost, type UndecodableData } from "../definition/errors.ts"
 import {
   decodeData,
   elementToMapKey,
@@ -66,9 +66,6 @@ export interface Parent {
 
 /**
  * The outcome of a parent, with its final data if it finished.
- *
- * Data above 60,000 bytes is not copied to dependents, but is read from the parent itself. If such a parent has been
- * removed or replaced since it finished, its data is lost and its state is reported as `"removed"`.
  *
  * @since 0.1.0
  * @category models
@@ -137,11 +134,13 @@ export const results = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tu
   const rows = (yield* loadParents(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
   return yield* Effect.forEach(
     rows,
-    Effect.fnUntraced(function*(row): Effect.fn.Return<ParentResult<any>, UndecodableData> {
+    Effect.fnUntraced(function*(row): Effect.fn.Return<ParentResult<any>, ResultLost | UndecodableData> {
       const fields = { type: row.type, id: row.id, error: row.error }
       if (row.state !== "finished") return { ...fields, state: row.state, data: undefined }
       const bytes = yield* readResult(jobScope, id, row)
-      if (bytes === undefined) return { ...fields, state: "removed", data: undefined }
+      if (bytes === undefined) {
+        return yield* new ResultLost({ type: jobScope.model.type, id, parentType: row.type, parentId: row.id })
+      }
       return { ...fields, state: "finished", data: yield* Effect.fromResult(decodeData(parent, row.id, bytes)) }
     })
   )

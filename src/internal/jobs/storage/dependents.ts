@@ -45,6 +45,7 @@ import {
   deadOutcome,
   Dependents,
   DependentsIds,
+  digestOfId,
   hasEnded,
   type JobOutcome,
   loadOutcome,
@@ -53,6 +54,7 @@ import {
   type ParentRef,
   Parents,
   readParents,
+  ResultReaders,
   writeParent,
   writeParentOutcome
 } from "./parents.ts"
@@ -210,9 +212,12 @@ export const relinkParents = Effect.fnUntraced(function*(
  */
 export const clearParentLinks = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element) {
   const { keys, model, tx } = child
-  for (const { dependentsId, state: parentState, type } of yield* readParents(child, id)) {
+  for (const { dependentsId, id: parentId, state: parentState, type } of yield* readParents(child, id)) {
     if (parentState === "waiting" && dependentsId !== undefined) {
       Dependents.in(tx.prefix, [type]).clear(tx, [...dependentsId, model.type, id])
+    }
+    if (parentState === "finished") {
+      ResultReaders.in(tx.prefix, [type]).clear(tx, [digestOfId(parentId), model.type, id])
     }
   }
   Parents.of(keys).clear(tx, [id])

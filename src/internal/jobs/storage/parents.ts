@@ -8,10 +8,12 @@
  * - `Parents` has a dependent's row for each parent, at the parent's `position` in `dependsOn`. The row receives the
  *   outcome, and a small result is copied to `ParentData`. Both are therefore available when the dependent runs, even
  *   if the parent has since changed or been removed.
+ * - A large result stays in the parent. `ResultReaders` lists the dependents that need it (`largeResults.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
-import type * as Tuple from "../../../Tuple.ts"
+import { hash } from "node:crypto"
+import * as Tuple from "../../../Tuple.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
@@ -25,7 +27,7 @@ import { readData, type StoredJobRow } from "./row.ts"
  * Maximum size, in bytes, of a result that is copied to each dependent. The limit is low because copies multiply: a job
  * can have 1,000 parents, or 10,000 dependents.
  */
-const MAX_COPIED_RESULT_BYTES = 60_000
+export const MAX_COPIED_RESULT_BYTES = 60_000
 
 /** The outcome of a job. `"removed"` means that the job was removed before it ended. */
 export interface JobOutcome {
@@ -95,6 +97,15 @@ export const ParentData = Table.make(JobType, "parent-data", {
   about: "A copy of a parent's final data, if it is small."
 })
 
+export const ResultReaders = Table.make(JobType, "result-reader", {
+  key: [Key.element("digest of the job's id"), Key.element("type"), ID],
+  value: Value.empty,
+  about: "A hint that lists the dependents which read a job's large final data from the job itself."
+})
+
+/** Two types and two whole ids could exceed the size limit of a key. */
+export const digestOfId = (id: Tuple.Element): string => hash("sha256", Tuple.pack([id]), "base64url")
+
 export const DependentsIds = Table.make(JobType, "dependents-id", {
   key: [ID],
   value: Value.schema(DependentsIdSchema),
@@ -146,6 +157,13 @@ export const writeParentOutcome = (
 ): void => {
   writeParent(jobScope, id, index, { ...parent, dependentsId: undefined, state: outcome.state, error: outcome.error })
   if (outcome.data !== undefined) ParentData.of(jobScope.keys).set(jobScope.tx, [id, index], outcome.data)
+  else if (outcome.state === "finished") {
+    ResultReaders.in(jobScope.tx.prefix, [parent.type]).set(jobScope.tx, [
+      digestOfId(parent.id),
+      jobScope.model.type,
+      id
+    ], null)
+  }
 }
 
 /** Reads all parent rows of a job, in `dependsOn` order. Damaged rows are omitted. */
@@ -166,7 +184,8 @@ export const readParents = (
 
 /**
  * Reads a parent's result. Returns the copy made when the parent finished or, if the result was too large to copy, the
- * parent's current data. Returns `undefined` if neither is available, also if another job has taken the parent's id.
+ * parent's current data. Returns `undefined` if neither is available, also if another job has taken the parent's id, or
+ * if the parent was resubmitted and has not finished again.
  */
 export const readResult = Effect.fnUntraced(
   function*({ keys, tx }: JobScope, id: Tuple.Element, parent: LinkedParent & { readonly index: number }) {
@@ -174,7 +193,7 @@ export const readResult = Effect.fnUntraced(
     if (copy !== undefined) return copy
     const jobScope = genericJobScope(tx, parent.type)
     const row = yield* tryLoad(jobScope, parent.id)
-    if (typeof row !== "object" || row.addedAt !== parent.addedAt) return undefined
+    if (typeof row !== "object" || row.addedAt !== parent.addedAt || row.state !== "finished") return undefined
     return (yield* readData(tx, jobScope.keys, parent.id, row)).data
   }
 )

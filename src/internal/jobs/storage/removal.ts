@@ -27,6 +27,7 @@ import {
   writeJob,
   writeJobAndResumeKey
 } from "./indexes.ts"
+import { checkResultReaders, hasLargeResult } from "./largeResults.ts"
 import { removeFromLeases } from "./leaseRecords.ts"
 import { countOnCommit } from "./metrics.ts"
 import { hasEnded } from "./parents.ts"
@@ -38,6 +39,12 @@ import { JobChunks, salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
  * which is at least this many milliseconds.
  */
 const MIN_EXTENSION_MILLIS = 1_000
+
+/**
+ * A dead dependent can need a result forever. So that a short retention does not cause a write every second, the period
+ * of such a parent is at least its age, up to this many milliseconds.
+ */
+const MAX_BACKOFF_MILLIS = 3_600_000
 
 /** Removes a job in any state. If the job is running, its lease is revoked. */
 export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> => {
@@ -72,12 +79,15 @@ export const removeEnded = Effect.fnUntraced(
   function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array, state: State) {
     const { keys, model: { onExpired, retentionMillis, type }, tx } = jobScope
     if (!row || !isCurrentIndexKey(keys, id, row, entry)) return yield* clearOrphan(jobScope, entry, state)
-    const next = onExpired === undefined ? "remove" : yield* onExpired(jobScope, id)
+    const check = onExpired ?? (hasLargeResult(row) ? checkResultReaders : undefined)
+    const next = check === undefined ? "remove" : yield* check(jobScope, id)
     if (next === "remove") {
       yield* countOnCommit(tx, type, "removed", 1)
       return yield* removeJob(jobScope, id, row)
     }
-    const endedAt = tx.timeMillis + Math.max(0, MIN_EXTENSION_MILLIS - retentionMillis)
+    const ageMillis = check === onExpired ? 0 : Math.min(tx.timeMillis - row.addedAt, MAX_BACKOFF_MILLIS)
+    const minExtensionMillis = Math.max(MIN_EXTENSION_MILLIS, Math.floor(ageMillis))
+    const endedAt = tx.timeMillis + Math.max(0, minExtensionMillis - retentionMillis)
     if (next === "keep") writeJob(jobScope, id, row, { ...row, endedAt })
   }
 )

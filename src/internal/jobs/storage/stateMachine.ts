@@ -49,7 +49,7 @@ import { recordFailedData } from "./failingJobs.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { load, writeJob, writeJobAndResumeKey } from "./indexes.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
-import { CANCELLED_ERROR, hasEnded } from "./parents.ts"
+import { CANCELLED_ERROR, hasEnded, MAX_COPIED_RESULT_BYTES } from "./parents.ts"
 import { makeBody, readData, type StoredJobRow } from "./row.ts"
 import { recordRequeue } from "./scheduleRow.ts"
 
@@ -265,7 +265,9 @@ const finishWith = (
     )
   }
   const body = data === undefined ? row.body : makeBody(data)
-  const after: StoredJobRow | undefined = model.retentionMillis === 0 ? undefined : {
+  // Dependents read a large result from this job, so the cleaner must decide when it can go (`largeResults.ts`).
+  const isNeeded = row.dependentsId !== undefined && body.dataBytes > MAX_COPIED_RESULT_BYTES
+  const after: StoredJobRow | undefined = model.retentionMillis === 0 && !isNeeded ? undefined : {
     ...withoutLease(row, "finished"),
     order: undefined,
     endedAt: tx.timeMillis,

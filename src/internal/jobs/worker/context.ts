@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
-import type { Halt, InvalidData, JobNotFound, JobTooLarge, UndecodableData } from "../definition/errors.ts"
+import type { Halt, InvalidData, JobNotFound, JobTooLarge, ResultLost, UndecodableData } from "../definition/errors.ts"
 import type { JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Dependencies from "../operations/dependencies.ts"
@@ -52,12 +52,12 @@ export interface HandlerContext<in out A> {
     ReadonlyArray<Dependencies.Parent>,
     JobNotFound | InvalidOption | BackendError
   >
-  /** Reads the job's parents of one job type, with the final data of those that finished. */
+  /** Reads the job's parents of one job type, with the final data of those that finished, like the type's `results`. */
   readonly results: <B>(
     definition: Dependencies.ParentType<B>
   ) => Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UndecodableData | InvalidOption | BackendError
+    JobNotFound | ResultLost | UndecodableData | InvalidOption | BackendError
   >
 }
 

@@ -8,6 +8,7 @@ import {
   JobNotFound,
   JobTooLarge,
   ParentNotFound,
+  ResultLost,
   UndecodableData
 } from "../../../jobs/definition/errors.ts"
 import { IndexNotReady, UniqueViolation } from "../indexes.ts"
@@ -31,6 +32,7 @@ const TRANSACTION_ERRORS = [
   JobNotFound,
   JobTooLarge,
   ParentNotFound,
+  ResultLost,
   UndecodableData,
   Halt
 ] as const
