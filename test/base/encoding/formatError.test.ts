@@ -12,6 +12,14 @@ import { sanitizeText } from "../../../src/internal/base/diagnostics/sanitize.ts
 import { hostileValues, isPresentable } from "../../support/hostileValues.ts"
 
 describe("formatting of thrown values", () => {
+  it("the name of a span, such as that of an activity, reaches a logger without terminal escapes", () => {
+    const name = "scan a\u001b[2J.pdf"
+    const failing = Effect.die(new Error("failed")).pipe(Effect.withSpan("inner"), Effect.withSpan(name))
+    const text = Cause.pretty(sanitizeCause(Effect.runSync(Effect.flip(Effect.sandbox(failing)))))
+    assert.include(text, "at scan a\\u001b[2J.pdf")
+    assert.notInclude(text, "\u001b")
+  })
+
   for (const [name, make] of Object.entries(hostileValues)) {
     it(`a thrown value is formatted as printable text: ${name}`, () => {
       for (

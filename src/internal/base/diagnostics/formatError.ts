@@ -7,7 +7,9 @@ import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as ErrorReporter from "effect/ErrorReporter"
 import * as Exit from "effect/Exit"
+import * as Predicate from "effect/Predicate"
 import * as Redactable from "effect/Redactable"
+import type { StackFrame } from "effect/References"
 import * as SchemaIssue from "effect/SchemaIssue"
 import { isError } from "../platform/realms.ts"
 import { formatValue, hasCustomToString, tryOr } from "./formatValue.ts"
@@ -56,7 +58,8 @@ export const formatCause = (cause: Cause.Cause<unknown>): string => {
   return sanitizeText(tryOr(() => Cause.pretty(sanitized), UNREADABLE)).replace(/^(\S+): $/gm, "$1")
 }
 
-const mapReason = (reason: Cause.Reason<unknown>, map: (thrown: unknown) => unknown): Cause.Reason<unknown> => {
+/** Replaces the error or the defect of a reason. */
+export const mapReason = (reason: Cause.Reason<unknown>, map: (thrown: unknown) => unknown): Cause.Reason<unknown> => {
   if (reason._tag === "Interrupt") return reason
   const copy = reason._tag === "Fail"
     ? Cause.makeFailReason(map(reason.error))
@@ -65,12 +68,51 @@ const mapReason = (reason: Cause.Reason<unknown>, map: (thrown: unknown) => unkn
   return tryOr(() => copy.annotate(Context.makeUnsafe(new Map(reason.annotations))), copy)
 }
 
+/** Effect prints ten frames at most. */
+const sanitizeFrame = ({ name, parent, stack }: StackFrame, depth = 1): StackFrame => ({
+  name: sanitizeText(String(name), MAX_PART_CHARS),
+  stack,
+  parent: parent === undefined || depth >= MAX_PARTS ? undefined : sanitizeFrame(parent, depth + 1)
+})
+
+/** A logger prints the names of spans as stack frames, and such a name, like that of an activity, can have a user's text. */
+const sanitizeFrames = (reason: Cause.Reason<unknown>): Cause.Reason<unknown> => {
+  const frames = [Cause.StackTrace, Cause.InterruptorStackTrace].flatMap(({ key }) => {
+    const frame = reason.annotations.get(key) as StackFrame | undefined
+    return frame === undefined ? [] : [[key, sanitizeFrame(frame)] as const]
+  })
+  return frames.length === 0 ? reason : reason.annotate(Context.makeUnsafe(new Map(frames)), { overwrite: true })
+}
+
 /** Returns an equivalent `Cause` that contains only plain errors and primitives, and is safe to pass to a logger. */
 export const sanitizeCause = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
   tryOr(
-    () => Cause.fromReasons(cause.reasons.slice(0, MAX_REASONS).map((reason) => mapReason(reason, sanitizeThrown))),
+    () =>
+      Cause.fromReasons(
+        cause.reasons.slice(0, MAX_REASONS).map((reason) => sanitizeFrames(mapReason(reason, sanitizeThrown)))
+      ),
     Cause.die(new Error(UNREADABLE))
   )
+
+/** The plain errors that are shown in place of thrown objects. */
+const rewrittenErrors = new WeakMap<object, Error>()
+
+/** Makes this module apply `rewrite` to the texts of a thrown object and of its causes. The object itself is not changed. */
+export const rewriteShownText = (thrown: unknown, rewrite: (text: string) => string): void => {
+  if (!Predicate.isObjectOrArray(thrown)) return
+  const copy = sanitizeThrown(thrown) as Error
+  let hasChanged = false
+  for (let error: unknown = copy; error instanceof Error; error = error.cause) {
+    for (const key of Object.getOwnPropertyNames(error)) {
+      const value: unknown = Reflect.get(error, key)
+      // The name and the tag say what has failed, and are not made from data.
+      if (key === "name" || key === "_tag" || (typeof value !== "string" && typeof value !== "number")) continue
+      const text = rewrite(String(value))
+      if (text !== String(value)) hasChanged = Reflect.set(error, key, text)
+    }
+  }
+  if (hasChanged) rewrittenErrors.set(thrown, copy)
+}
 
 /** Converts a thrown value to a plain `Error`, or to a primitive that any encoder accepts. */
 export const sanitizeThrown = (thrown: unknown, depth = 0): unknown => {
@@ -82,23 +124,36 @@ export const sanitizeThrown = (thrown: unknown, depth = 0): unknown => {
     case "undefined":
       return thrown
     case "object":
-      return thrown === null ? null : tryOr(() => toPlainError(thrown, depth), new Error(UNREADABLE))
+      return thrown === null
+        ? null
+        : tryOr(() => toPlainError(rewrittenErrors.get(thrown) ?? thrown, depth), new Error(UNREADABLE))
     default:
       return formatValue(thrown)
   }
 }
 
 const needsCopy = (thrown: unknown, depth = 0): boolean =>
-  SchemaIssue.isIssue(thrown) || (depth <= MAX_DEPTH && isError(thrown) &&
+  rewrittenErrors.has(thrown as object) || SchemaIssue.isIssue(thrown) || (depth <= MAX_DEPTH && isError(thrown) &&
     (Boolean(describeByFields(thrown)?.message) || needsCopy(thrown.cause, depth + 1)))
+
+/** Returns the `Cause` inside a wrapper, such as a handler's crash, if it has an error of `rewriteShownText`. */
+const findRewrittenCause = (thrown: unknown): Cause.Cause<unknown> | undefined => {
+  const cause = Predicate.hasProperty(thrown, "cause") ? thrown.cause : undefined
+  const isRewritten = (reason: Cause.Reason<unknown>): boolean =>
+    reason._tag !== "Interrupt" && rewrittenErrors.has((reason._tag === "Die" ? reason.defect : reason.error) as object)
+  return Cause.isCause(cause) && cause.reasons.some(isRewritten) ? cause : undefined
+}
 
 /**
  * Prepares an error for a tracer or `Schema.Defect`, which keep its message but not its fields. If the error or one of its
  * causes has only fields, this returns a sanitized copy, whose message lists them. It does the same for a schema's issue,
- * which they would keep whole, although it can quote a redacted value.
+ * which they would keep whole, although it can quote a redacted value, and for an error of `rewriteShownText`.
  */
-export const withMessage = (thrown: unknown): unknown =>
-  tryOr(() => needsCopy(thrown), false) ? sanitizeThrown(thrown) : thrown
+export const withMessage = (thrown: unknown): unknown => {
+  const cause = tryOr(() => findRewrittenCause(thrown), undefined)
+  if (cause !== undefined) return sanitizeThrown(cause)
+  return tryOr(() => needsCopy(thrown), false) ? sanitizeThrown(thrown) : thrown
+}
 
 /** Applies `withMessage` to the defects of an exit, or to its errors as well. */
 export const withMessages = <A, E>(exit: Exit.Exit<A, E>, select: "defects" | "all"): Exit.Exit<A, E> => {

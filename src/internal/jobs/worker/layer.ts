@@ -14,6 +14,7 @@ import { formatAttribute } from "../../base/diagnostics/formatElement.ts"
 import { deriveIdentity, IdentitySource } from "../../base/encoding/identity.ts"
 import * as Options from "../../base/options/options.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
+import { hidingQuotedSecrets } from "../../base/redaction/quotedSecrets.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { linkedRoot, messagingOptions, traced } from "../../base/telemetry/tracing.ts"
@@ -152,7 +153,8 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   const run: RunHandler<E> = (job, trace, signals) => {
     const id = formatAttribute(job.id)
     const origin = model.describeOrigin?.(job)
-    const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, {
+    const handled = hidingQuotedSecrets(runOne(job, signals) as Effect.Effect<unknown, E>, job.data, "all")
+    const logged = Effect.annotateLogs(handled, {
       job: id,
       jobType: labels.type,
       ...origin
@@ -258,7 +260,9 @@ export const layerBatchWorker = <A, E, R>(
       // The batch inherits the log annotations of its first job, so override `job`.
       const job = formatAttribute(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)
       const handled = causedBy(jobs, callWithBatchContext((context) => handler(jobs, context), stopping))
-      return Effect.annotateLogs(handled, { job }) as ReturnType<RunBatch<A, E>>
+      // All jobs of the batch get its error, which can quote the data of any of them.
+      const guarded = hidingQuotedSecrets(handled, jobs.map(({ data }) => data), "all")
+      return Effect.annotateLogs(guarded, { job }) as ReturnType<RunBatch<A, E>>
     }
     const batcher = new JobBatcher(run, limits, Effect.suspend(() => stopping))
     yield* startWorker(runtime, model, options.shutdownGraceMillis, {

@@ -11,6 +11,8 @@ import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
+import { hasSecret } from "../../base/redaction/deriveMask.ts"
+import { describeHiddenError } from "../../base/redaction/quotedSecrets.ts"
 import type { Versioned } from "./model.ts"
 
 /** A schema that requires no services. */
@@ -88,12 +90,19 @@ export const migrate = (
   value: unknown,
   version: number
 ): Result.Result<unknown, string> => {
+  // A field is a secret in all versions if one of them redacts it.
+  const describeException = (thrown: unknown): string =>
+    hasSecret(schema) || previousVersions.some((previous) => hasSecret(previous.schema))
+      ? describeHiddenError(thrown)
+      : formatThrownMessage(thrown)
   let current = value
   for (let from = version; from <= previousVersions.length; from++) {
     const target = previousVersions[from]?.schema ?? schema
     const codec = getCodec(target)
-    const step = () => requirePlain("its function", previousVersions[from - 1]!.step(current), target)
-    const migrated = Result.try({ try: step, catch: formatThrownMessage })
+    const migrated = Result.flatMap(
+      Result.try({ try: () => previousVersions[from - 1]!.step(current), catch: describeException }),
+      (next) => Result.try({ try: () => requirePlain("its function", next, target), catch: formatThrownMessage })
+    )
     const validated = Result.flatMap(migrated, (next) => {
       const decoded = Result.flatMap(codec.encode(next), (data) => codec.decode(data))
       return Result.mapError(decoded, ({ field, problem }) => {

@@ -4,6 +4,7 @@ import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES } from "../../../Backend.ts
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { backendError } from "../../backend/shared/errors.ts"
+import { formatJson } from "../../base/encoding/tuple/syntax.ts"
 import { isPathName } from "./layout.ts"
 
 /**
@@ -29,5 +30,5 @@ export const checkPath = (operation: string, path: ReadonlyArray<string>): Effec
 /** Formats a tenant path in the syntax of the CLI's `--tenant`. */
 export const formatTenantPath = (path: ReadonlyArray<string>): string =>
   path.some((name) => name.includes("/") || name.startsWith("[") || !/^[\x20-\x7e]*$/.test(name))
-    ? JSON.stringify(path)
+    ? formatJson(path)
     : path.join("/")

@@ -30,6 +30,7 @@ import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import { BACKOFF_PREFIX, SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
+import { hidingQuotedSecrets } from "../../base/redaction/quotedSecrets.ts"
 import { jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { yieldInHandler } from "../../base/scheduling/handlerScheduler.ts"
 import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
@@ -56,6 +57,18 @@ import { jobTypeOf } from "../storage/stateMachine.ts"
 import * as Values from "../storage/values.ts"
 import { checkReuse } from "./reusedNames.ts"
 
+/** Remembers a result that has secrets, so that the error of a later step does not show them. */
+const noteSecrets = <E>(
+  { successSchema }: Exits.ExitSchemas,
+  decode: Effect.Effect<Exits.AnyExit, E>
+): Effect.Effect<Exits.AnyExit, E> =>
+  hasSecret(successSchema as Schema.Top)
+    ? Effect.tap(decode, (exit) =>
+      withFrame((frame) =>
+        Effect.sync(() => Exit.isSuccess(exit) && frame?.run.valuesWithSecrets.push(exit.value))
+      ))
+    : decode
+
 /** Decodes a stored exit. One that no longer decodes stops a run, and is a defect of any other caller. */
 export const decodeStored = (
   subject: Values.Subject,
@@ -63,7 +76,7 @@ export const decodeStored = (
   json: unknown
 ): Effect.Effect<Exits.AnyExit> =>
   Effect.catch(
-    Exits.decodeExit(subject, schemas, json),
+    noteSecrets(schemas, Exits.decodeExit(subject, schemas, json)),
     (error) => withFrame((frame) => frame?.run.reportMismatch(problemOf(frame.run.address, error)) ?? Effect.die(error))
   )
 
@@ -230,13 +243,16 @@ const executeEncoded = <E>(
   activity: Activity.Any & Exits.ExitSchemas,
   execute: Effect.Effect<unknown, E>
 ) =>
-  Effect.matchEffect(repeatOnTemporaryFailure(run, activity, execute), {
-    onFailure: (error) =>
-      Effect.flatMap(Effect.orDie(Values.encodeValue(subject, activity.errorSchema, error)), (json) =>
-        Effect.fail(json as Schema.Json)),
-    onSuccess: (value) =>
-      Effect.orDie(Values.encodeValue(subject, activity.successSchema, value))
-  })
+  Effect.matchEffect(
+    repeatOnTemporaryFailure(run, activity, hidingQuotedSecrets(execute, run.valuesWithSecrets, "defects")),
+    {
+      onFailure: (error) =>
+        Effect.flatMap(Effect.orDie(Values.encodeValue(subject, activity.errorSchema, error)), (json) =>
+          Effect.fail(json as Schema.Json)),
+      onSuccess: (value) =>
+        Effect.orDie(Values.encodeValue(subject, activity.successSchema, value))
+    }
+  )
 
 /** Returns the stored exit of an attempt, after running the activity if the history has none. */
 export const executeActivity = Effect.fnUntraced(function*(
@@ -360,7 +376,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     )
   }
   const path = ["step", name, yield* Activity.CurrentAttempt] as const
-  const produce = Effect.matchCauseEffect(execute, {
+  const produce = Effect.matchCauseEffect(hidingQuotedSecrets(execute, run.valuesWithSecrets, "defects"), {
     onFailure: (cause) => Effect.fail({ cause }),
     onSuccess: (value) => Effect.orDie(Exits.encodeExit(subject, schemas, Exit.succeed(value)))
   })

@@ -8,6 +8,7 @@
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import { hidingQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import type { EventEntry } from "../../../server/definition/events.ts"
 import { isPeriodOver } from "../../../server/features/events/accessPeriod.ts"
 import { makeEventReader } from "../../../server/features/events/read.ts"
@@ -56,7 +57,11 @@ export const openEvents = (
     }
     const expose = (entry: EventEntry<unknown>) =>
       Effect.map(
-        Effect.suspend(() => asEffect("the function of events", mapEvent(entry.event, entry))),
+        hidingQuotedSecrets(
+          Effect.suspend(() => asEffect("the function of events", mapEvent(entry.event, entry))),
+          entry.event,
+          "defects"
+        ),
         (event): Element => ({
           ...event === undefined ? {} : toElement("the exposed event", exposure.event!, event),
           cursor: entry.cursor

@@ -17,6 +17,7 @@ import { hash } from "node:crypto"
 import type { StateError } from "../../../../StateCodec.ts"
 import { backendError } from "../../../backend/shared/errors.ts"
 import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { hidingQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { type StateInPeriod, subscribeInPeriod } from "../../../server/extensions/changes/changes.ts"
 import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../../server/features/events/accessPeriod.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
@@ -74,7 +75,7 @@ const compileView = (name: string, project: (state: unknown) => unknown): View =
     const element = toElement(`the view "${name}"`, schema, value)
     return { ...element, digest: hash("sha256", element.json, "base64") }
   }
-  return (schema, state) =>
+  const compute: View = (schema, state) =>
     Effect.suspend(() => {
       const shared = sharedValues(schema).get(state as object)
       if (shared !== undefined) return Effect.succeed(shared)
@@ -86,6 +87,7 @@ const compileView = (name: string, project: (state: unknown) => unknown): View =
         return value
       })
     }) as Effect.Effect<ViewValue>
+  return (schema, state) => hidingQuotedSecrets(compute(schema, state), state, "defects")
 }
 
 /** Fails a read that has timed out. The error is only logged, so it can name the store's last error. */

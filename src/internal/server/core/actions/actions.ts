@@ -8,6 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tracer from "effect/Tracer"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
+import { hidingQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { logFinalFailure, suspendUserEffect } from "../../../base/telemetry/defects.ts"
 import { warnWhileRunning } from "../../../base/telemetry/slowWarnings.ts"
 import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
@@ -78,7 +79,8 @@ const runMessageActions = Effect.fnUntraced(
       const handler = server.effects.actions.get(request.tag)!
       const description = `the action "${request.tag}"`
       const run = suspendUserEffect(() => handler(request.payload, context)).pipe(
-        Effect.provideService(SideEffectIdentities, identities)
+        Effect.provideService(SideEffectIdentities, identities),
+        (handling) => hidingQuotedSecrets(handling, [request.payload, state], "all")
       )
       const exit = yield* runAfterCommit(server, description, detectStateMutation(server, description, state, run))
       if (Exit.isFailure(exit)) {

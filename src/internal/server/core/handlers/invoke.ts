@@ -24,6 +24,7 @@ import { formatArgument, formatValue, tryOr } from "../../../base/diagnostics/fo
 import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import { getCodec, getValidator } from "../../../base/encoding/codec.ts"
 import { describeSchema, descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
+import { hideQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { isResolved, suspendEager } from "../../../base/runtime/eager.ts"
 import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
 import { messagingOptions, traced } from "../../../base/telemetry/tracing.ts"
@@ -218,15 +219,20 @@ export const runHandler = (
   const pure = invoker.isStrict
     ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect)
     : handlerEffect
+  const hideSecrets = (cause: Cause.Cause<unknown>) => hideQuotedSecrets(cause, [input.payload, state], "defects")
   let span: Tracer.AnySpan | undefined
-  const run = runInstrumented(server, invoker, input, pure, isOfQueue, (handlerSpan) => {
+  // The span records a defect before it is handled below.
+  const effect = invoker.isTraced
+    ? Effect.catchCauseIf(pure, Cause.hasDies, (cause) => Effect.failCause(hideSecrets(cause)))
+    : pure
+  const run = runInstrumented(server, invoker, input, effect, isOfQueue, (handlerSpan) => {
     span = handlerSpan
   })
   return Effect.matchCauseEffectEager(run, {
     onFailure: (cause) => {
       const failure = findErrorReply(message, cause)
       if (failure === undefined) {
-        const crash = new HandlerCrash(message.tag, cause)
+        const crash = new HandlerCrash(message.tag, hideSecrets(cause))
         // The handler may have changed the cached state in place, and the next message would store that change.
         if (crash.blockage === undefined && !invoker.isInconclusive) server.cache.drop()
         return Effect.fail(crash)

@@ -29,6 +29,7 @@ import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../../BackendError.ts"
 import { catchIfPromise, notAnEffect } from "../../../base/diagnostics/unresolved.ts"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
+import { hidingQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { warnWhileRunning } from "../../../base/telemetry/slowWarnings.ts"
@@ -133,7 +134,8 @@ const runHandler = (
     Effect.provideService(SideEffectIdentities, new IdentitySource(input.id, "locked"))
   )
   const description = `the locked handler of "${input.message.tag}"`
-  const run = detectStateMutation(server, description, state, handling)
+  const guarded = hidingQuotedSecrets(handling, [input.payload, state], "defects")
+  const run = detectStateMutation(server, description, state, guarded)
   const abandonWhen = Effect.raceFirst(awaitOwnExpiry(server, acquired), awaitLockLoss(server, lock))
   const options = { blocksQueue: true, abandonWhen, monitor: warnWhileRunning(`${server.name}: ${description}`) }
   return Effect.flatMap(runSideEffect(server, run, options), ({ cancelReason, exit }) => {

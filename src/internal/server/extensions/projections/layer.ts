@@ -13,6 +13,7 @@ import { SqlClient } from "effect/sql/SqlClient"
 import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Options from "../../../base/options/options.ts"
+import { hidingQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { cappedBackoff } from "../../../base/runtime/backgroundLoop.ts"
 import { suspendUserEffect } from "../../../base/telemetry/defects.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
@@ -111,7 +112,9 @@ const makeLayer = <E, R>(
     const { onDelete = lacksOnDelete } = options
     const delivery = yield* makeDelivery(
       ({ isDeletion, items }) =>
-        isDeletion ? Effect.forEach(items, (item) => suspendUserEffect(() => onDelete(item))) : handler(items),
+        isDeletion
+          ? Effect.forEach(items, (item) => suspendUserEffect(() => onDelete(item)))
+          : hidingQuotedSecrets(suspendUserEffect(() => handler(items)), items, "all"),
       tenant
     )
     const keys = new ProjectionKeys(tenant.prefix, server, name)

@@ -7,6 +7,8 @@ import * as Tuple from "../../../../Tuple.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { describeUnresolved } from "../../../base/diagnostics/unresolved.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { hasSecret } from "../../../base/redaction/deriveMask.ts"
+import { describeHiddenError } from "../../../base/redaction/quotedSecrets.ts"
 import type { CompiledIndex } from "../../definition/indexes.ts"
 import type { Definition } from "../../definition/model.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
@@ -82,7 +84,7 @@ export const computeKeys = (
     budget.bytes -= bytes
     return Result.succeed(keys)
   } catch (thrown) {
-    return invalid(`threw: ${formatThrownMessage(thrown)}`)
+    return invalid(`threw: ${hasSecret(definition.state) ? describeHiddenError(thrown) : formatThrownMessage(thrown)}`)
   }
 }
 
