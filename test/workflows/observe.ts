@@ -131,6 +131,15 @@ export const giveUp = Tenant.transact(Admin.workflows.giveUp("Flow", "1"))
 
 export const terminate = Tenant.transact(Admin.workflows.terminate("Flow", "1"))
 
+export const settle = (options?: { readonly force: boolean }) =>
+  Tenant.transact(Admin.workflows.settle("Flow", "1", options))
+
+export const listUnsettled = Effect.map(Tenant.transact(Admin.workflows.unsettled()), ({ items }) => items)
+
+/** Waits until the tools say that an operator can begin to settle the execution. */
+export const untilReady = (n = 1) =>
+  Effect.map(until(detailOf(n), ({ unsettled }) => unsettled?.isReady === true), ({ unsettled }) => unsettled!)
+
 /** Lets a version that fits no history stop the execution, and ends that process. No other process may run `Flow`. */
 export const stopByDeploy = Effect.gen(function*() {
   const misfit = yield* startFlow(awaitSignal("unrelated"))

@@ -101,14 +101,11 @@ workflowSuite("giveUp", (test) => {
         givenUp: [`the compensation of "card"`],
         requests: [{ name: "card", key: keys[0]!, compensationKey: keys[1]! }]
       })
-      assert.match(answer.advice, /settleTime.*status at the provider/)
+      assert.deepInclude(answer, { isReady: false, progress: "the execution has not ended" })
+      assert.include(answer.advice, "Undo nothing yet")
       const { isInterrupting, unsettled } = yield* untilStatus("failed")
-      // The advice to wait for the end is gone.
-      assert.isTrue(answer.advice.endsWith(`. ${unsettled!.advice}`))
-      assert.deepStrictEqual([{ ...unsettled, advice: answer.advice }, isInterrupting, log], [answer, false, [
-        "stock",
-        "undo stock"
-      ]])
+      assert.deepInclude(unsettled, { givenUp: answer.givenUp, requests: answer.requests })
+      assert.deepStrictEqual([isInterrupting, log], [false, ["stock", "undo stock"]])
     })
   )
 
@@ -198,7 +195,7 @@ workflowSuite("terminate", (test) => {
       yield* Effect.all([start(), untilWaiting("gate"), old.stop, stopByDeploy])
       const first = yield* terminate
       assert.deepInclude(first.requests[0], { name: "card", key: keys[0]! })
-      assert.match(first.advice, /If it has succeeded, undo nothing.*Other steps and finalizers may need work by hand/)
+      assert.include(first.advice, "Undo nothing yet")
       assert.deepStrictEqual(yield* terminate, first)
       yield* Effect.all([resume, interrupt(false), startFlow(order)])
       const { isTerminated, unsettled } = yield* untilStatus("interrupted")
@@ -263,7 +260,7 @@ workflowSuite("terminate", (test) => {
     yield* Effect.all([start(), untilTrue(() => log.includes("notify")), old.stop, interrupt(true)])
     const answer = yield* terminate
     assert.deepStrictEqual(namesOf(answer), ["card"])
-    assert.include(answer.advice, "If it has succeeded, undo nothing")
+    assert.include(answer.advice, "Undo nothing yet")
     return order
   })
 
@@ -278,7 +275,7 @@ workflowSuite("terminate", (test) => {
         yield* Effect.andThen(untilTrue(() => counts.runs > 0), semaphore.releaseAll)
         assert.deepStrictEqual([yield* result, log], ["card", ["card", "notify"]])
         assert.isFalse((yield* detailOf(1, Child)).isInterrupting)
-        assert.include((yield* terminate).advice, "undo none of its requests")
+        assert.deepStrictEqual((yield* terminate).requests, [])
       })
     )
   }

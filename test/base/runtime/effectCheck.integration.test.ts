@@ -46,7 +46,8 @@ it.each([
   ["see that a fiber is interrupted", /this\._interruptedCause\b/g, "this._interruption"],
   ["recognize Redacted fields", /id:"effect\/schema\/Redacted"/g, `id:"effect/Redacted"`],
   ["see that a compensation has failed", /\.finalizers\?\.forEach\(/, ".closers?.forEach("],
-  ["see that a compensation has failed", /\.finalizer&&=/, ".closer&&="]
+  ["see that a compensation has failed", /\.finalizer&&=/, ".closer&&="],
+  ["see that withCompensation was cut off", /\._stack\?\?\[\]/, "._frames??[]"]
 ])("every tenant layer fails, and names both versions, if the library cannot %s", async (ability, part, changed) => {
   expect(await bundle).toMatch(part)
   const [first, second] = run((await bundle).replace(part, changed))

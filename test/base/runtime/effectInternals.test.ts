@@ -77,17 +77,30 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(log, ["waiting", "resuming", "continued"])
   })
 
+  it("a fiber shows the functions with which it will continue, and a listener runs before such a function", () => {
+    const log: Array<string> = []
+    const [inner, outer] = ["inner", "outer"].map((name) => () => Effect.sync(() => log.push(name)))
+    const observe = Effect.withFiber((fiber) => {
+      const continuations = Internals.continuationsOf(fiber)
+      assert.deepStrictEqual(continuations.map(({ payload }) => payload), [outer, inner])
+      Internals.onContinue(continuations[0]!, () => log.push("listener"))
+      return Effect.void
+    })
+    Effect.runSync(Effect.tap(Effect.tap(observe, inner!), outer!))
+    assert.deepStrictEqual(log, ["inner", "listener", "outer"])
+  })
+
   it("a running fiber shows an interruption, except in an uninterruptible region", () => {
     const seen: Array<ReadonlyArray<boolean>> = []
     const interruptSelf = Effect.withFiber((fiber) => {
       const before = Internals.isBeingInterrupted(fiber)
       fiber.interruptUnsafe()
-      seen.push([before, Internals.isBeingInterrupted(fiber)])
+      seen.push([before, Internals.isBeingInterrupted(fiber), Internals.hasInterruption(fiber)])
       return Effect.void
     })
     Effect.runFork(interruptSelf)
     Effect.runFork(Effect.uninterruptible(interruptSelf))
-    assert.deepStrictEqual(seen, [[false, true], [false, false]])
+    assert.deepStrictEqual(seen, [[false, true, true], [false, false, true]])
   })
 
   it("a deferred has a result only when it is complete", () => {

@@ -109,7 +109,8 @@ const charge = DgenWorkflow.compensable({
   name: "charge",
   send: () => Effect.void,
   find: () => Effect.succeedNone,
-  compensate: () => Effect.fail("closed")
+  compensate: () => Effect.fail("closed"),
+  settleTime: "10 minutes"
 })
 
 export const saleWorker = Sale.toLayer(() => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))).pipe(

@@ -110,6 +110,11 @@ export const CASES: Record<MutationName, Fields | Effect.Effect<Fields, unknown,
   "workflows.remove": execution,
   "workflows.terminate": sale("running"),
   "workflows.giveUp": sale("stopped"),
+  "workflows.settle": Effect.map(
+    withFirstId({ workflow: "Sale" }, transact(Admin.workflows.list({ workflow: "Sale" }))),
+    (fields) => ({ ...fields, force: "true" })
+  ),
+  "workflows.settleAll": { workflow: "Sale", force: "true" },
   "workflows.retryAll": { workflow: "Invoice", from: "send" },
   "servers.cast": { ...cart, tag: "Add", payload: `{"note":"${SECRET}"}`, idempotencyKey: SECRET },
   "servers.cancelTimer": { ...cart, id: "reminder" },

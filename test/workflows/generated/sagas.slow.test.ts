@@ -25,7 +25,7 @@ describe("generated sagas", () => {
     const kinds = Array.dedupe(sagas.flatMap(({ root }) => nodesOf(root)).map(({ kind }) => kind))
     const choices = ["afterRefusal", "afterError", "afterTimeout", "race", "namedRace"]
     const groups = ["sequence", "all", "pool", "deadline", "fork", "forkDetach", "child"]
-    assert.sameMembers(kinds, ["request", "take", "debit", "ship", "sleep", ...choices, ...groups])
+    assert.sameMembers(kinds, ["request", "booking", "take", "debit", "ship", "sleep", ...choices, ...groups])
     assert.includeMembers(sagas.map(({ crash }) => crash?.kind), ["before", "after", "shutdown"])
     assert.includeMembers(sagas.map(({ cancel }) => cancel?.isUnsafe), [true, false])
     assert.include(sagas.map(({ cancel }) => cancel?.number), 0)

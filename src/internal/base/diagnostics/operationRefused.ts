@@ -5,7 +5,9 @@ import * as Schema from "effect/Schema"
  * The current state of an execution, a projection or a definition does not allow the operation. Nothing was changed, so
  * it is safe to try again after doing what `message` says. `reason` is one of:
  *
- * - `unfinished`: an execution was not removed, because it has not finished.
+ * - `unfinished`: an execution was not removed, because it has not finished. Or it was not settled, because some of its
+ *   work has not finished, or a request can still arrive.
+ * - `unsettled`: an execution was not removed, because it may have left something in effect, and no operator has settled it.
  * - `parent`: an execution was not removed, because an unfinished parent still needs its result.
  * - `status`: an execution was not retried, because it is neither failed nor stopped, or is stopped in its compensations or
  *   finalizers. Or `giveUp` or `terminate` does not apply to the execution, and the message names the command that does.
@@ -35,6 +37,7 @@ export class OperationRefused
   extends Schema.TaggedError<OperationRefused>("effect-dgen/OperationRefused")("OperationRefused", {
     reason: Schema.Literals([
       "unfinished",
+      "unsettled",
       "parent",
       "status",
       "compensated",

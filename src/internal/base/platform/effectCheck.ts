@@ -87,6 +87,16 @@ const showsFinalizers = (): boolean =>
       (count === 1 ? "Empty,Open,1,Closed" : "Empty,Open,2,1,Closed")
   })
 
+const showsContinuations = (): boolean => {
+  const seen: Array<string> = []
+  const observe = Effect.withFiber((fiber) => {
+    for (const next of Internals.continuationsOf(fiber)) Internals.onContinue(next, () => seen.push("listener"))
+    return Effect.void
+  })
+  Effect.runFork(Effect.tap(observe, () => Effect.sync(() => seen.push("tap"))))
+  return seen.join() === "listener,tap"
+}
+
 /** Each check, by what the library cannot do if it fails. */
 const CHECKS = {
   "refuse a promise in a handler": refusesPromises,
@@ -94,7 +104,8 @@ const CHECKS = {
   "count the fibers of a handler": reportsDetachedFibers,
   "see that a fiber is interrupted": showsInterruptions,
   "recognize Redacted fields": identifiesSecrets,
-  "see that a compensation has failed": showsFinalizers
+  "see that a compensation has failed": showsFinalizers,
+  "see that withCompensation was cut off": showsContinuations
 }
 
 let failures: ReadonlyArray<string> | undefined
@@ -102,8 +113,11 @@ let failures: ReadonlyArray<string> | undefined
 /** Returns why the library cannot run safely on the installed Effect, or `undefined` if it can. The checks run once. */
 export const findEffectProblem = (): string | undefined => {
   failures ??= Object.entries(CHECKS).flatMap(([ability, check]) => tryOr(check, false) ? [] : [ability])
-  if (failures.length === 0) return undefined
-  return `this library cannot ${failures.join(", or ")} with the installed effect ${Version.getCurrentVersion()}. ` +
-    `It supports effect ${SUPPORTED_EFFECT}. Install the first version of that range, or upgrade this library. ` +
-    "In a bundle, do not mangle property names"
+  return failures.length === 0 ? undefined : describeEffectProblem(failures)
 }
+
+/** `abilities` are what the library cannot do. The workflow engine has a check of its own, for a module that others do not load. */
+export const describeEffectProblem = (abilities: ReadonlyArray<string>): string =>
+  `this library cannot ${abilities.join(", or ")} with the installed effect ${Version.getCurrentVersion()}. ` +
+  `It supports effect ${SUPPORTED_EFFECT}. Install the first version of that range, or upgrade this library. ` +
+  "In a bundle, do not mangle property names"

@@ -38,9 +38,13 @@ export const isResuming = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
 export const isInterruptible = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
   (fiber as { interruptible?: boolean }).interruptible === true
 
+/** Returns whether a fiber has been interrupted, even if an uninterruptible region delays that. */
+export const hasInterruption = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+  (fiber as { _interruptedCause?: unknown })._interruptedCause !== undefined
+
 /** Returns whether a fiber has been interrupted and is not in an uninterruptible region. */
 export const isBeingInterrupted = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
-  (fiber as { _interruptedCause?: unknown })._interruptedCause !== undefined && isInterruptible(fiber)
+  hasInterruption(fiber) && isInterruptible(fiber)
 
 /** Returns whether a primitive is an `Effect.callback` that does not say what it is blocked on. */
 export const isExternalWait = (primitive: object): boolean => {
@@ -55,6 +59,26 @@ export const evaluatePrimitive = <X>(primitive: Tracer.EffectPrimitive<X>, fiber
 /** Returns the result of a deferred, or `undefined` if it is not complete. */
 export const pollDeferred = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effect<A, E> | undefined =>
   deferred.effect
+
+/** A frame of a fiber's stack. `payload` is the function that was passed to `Effect.tap`, `flatMap` or the like. */
+export interface Continuation {
+  payload: (value: unknown) => unknown
+}
+
+/** Returns the continuations of a fiber, innermost last. */
+export const continuationsOf = (fiber: Fiber.Fiber<unknown, unknown>): ReadonlyArray<Continuation> =>
+  ((fiber as { _stack?: ReadonlyArray<Continuation> })._stack ?? []).filter(({ payload }) =>
+    typeof payload === "function"
+  )
+
+/** Calls `listener` when the fiber reaches a continuation. The effect that has created it must run only once. */
+export const onContinue = (continuation: Continuation, listener: () => void): void => {
+  const { payload } = continuation
+  continuation.payload = (value) => {
+    listener()
+    return payload(value)
+  }
+}
 
 // --- Scope ---
 

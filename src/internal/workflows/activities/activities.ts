@@ -54,6 +54,7 @@ import { firstAttemptOf, mayKeyHaveExpired } from "../storage/firstAttempts.ts"
 import { type Entry, type FailingActivity, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
 import { backoffMillis } from "../storage/persist.ts"
 import { jobTypeOf } from "../storage/stateMachine.ts"
+import { DEFAULT_SETTLE_MILLIS, writeSettleTime } from "../storage/unsettled.ts"
 import * as Values from "../storage/values.ts"
 import { checkReuse } from "./reusedNames.ts"
 
@@ -174,9 +175,14 @@ const reliesOnKey = ({ annotations, name }: Activity.Any): boolean =>
   !Context.get(annotations, IsTransactional) && !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
 
 /** Adds the time of an activity's first attempt to the next commit. Returns `false` if the history already has it. */
-const stageFirstAttempt = ({ history, now }: Run, name: string, isCompensable: boolean): boolean => {
+const stageFirstAttempt = (run: Run, name: string, isCompensable: boolean): boolean => {
+  const { address, history, now, requestNames } = run
   const path = firstAttemptOf(name)
   if (history.get(path) !== undefined) return false
+  const settleMillis = requestNames.get(name) ?? DEFAULT_SETTLE_MILLIS
+  if (settleMillis !== DEFAULT_SETTLE_MILLIS) {
+    history.stageUpdate((tx) => Effect.sync(() => writeSettleTime(tx, address, name, settleMillis)))
+  }
   history.put(path, { at: now, value: true, ...isCompensable && { request: name } })
   return true
 }
@@ -277,12 +283,14 @@ export const executeActivity = Effect.fnUntraced(function*(
   const { interrupted, workflow: callersWorkflow } = Context.get(context, WorkflowInstance)
   // A finalizer handles the errors of its activities itself, and an operator cannot retry from one of them.
   const workflow = finalizer === undefined ? callersWorkflow : withoutSuspension(callersWorkflow)
+  let startedKeys: KeyScope | undefined
   const body = Effect.suspend(() => {
     // The attempt gets its `own` workflow instance, whose scope holds the compensations and finalizers that it adds.
     const own = Object.assign(makeInstance(run), { interrupted, workflow })
     // `keys` derives the idempotency keys that the attempt sends to other systems.
     const outer = Context.get(context, CurrentKeyScope)!
     const keys = new KeyScope(run, { name, number: attempt, outer })
+    startedKeys = keys
     let hasEncodedError = false
     const onFailure = (cause: Cause.Cause<unknown>) => {
       hasEncodedError = Cause.hasFails(cause)
@@ -327,12 +335,14 @@ export const executeActivity = Effect.fnUntraced(function*(
   const isCompensable = finalizer === undefined && run.loop.markedFirst.has(toEventKey(path))
   const storesFirstAttemptTime = finalizer === undefined ? isCompensable : reliesOnKey(activity)
   const prepare = storesFirstAttemptTime ? () => stageFirstAttempt(run, name, isCompensable) : undefined
-  const call = run.calls.perform(frame.call, path, scheduled, prepare)
+  const performed = run.calls.perform(frame.call, path, scheduled, prepare)
+  const isTransaction = Context.get(activity.annotations, IsTransactional)
+  // A `compensable` request has its own compensation, which is registered before it is sent.
+  const mayBeCutOff = finalizer === undefined && !run.requestNames.has(name) && (isTransaction || reliesOnKey(activity))
+  const call = mayBeCutOff ? run.cutOffs.followActivity(path, isTransaction, () => startedKeys, performed) : performed
   const isInFunction = frame.call === undefined && finalizer === undefined
   // If the function fails meanwhile, a transactional activity is interrupted, or it could commit during compensations.
-  const stored = isInFunction && Context.get(activity.annotations, IsTransactional)
-    ? interruptOnFailure(run, call)
-    : call
+  const stored = isInFunction && isTransaction ? interruptOnFailure(run, call) : call
   const exit = Effect.flatMap(stored, (json) => decodeStored(subject, activity, json))
   // `retries` counts the activity's failed attempts, so that it can log them and report one that keeps failing.
   return new Workflow.Complete({

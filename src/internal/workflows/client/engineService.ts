@@ -29,6 +29,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { withMessages } from "../../base/diagnostics/formatError.ts"
 import { packValue } from "../../base/encoding/codec.ts"
 import { CurrentCacheBudget } from "../../base/memory/cacheBudget.ts"
+import { describeEffectProblem } from "../../base/platform/effectCheck.ts"
 import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun, Registry } from "../../base/runtime/dryRun.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
@@ -44,6 +45,7 @@ import { checkReuse } from "../activities/reusedNames.ts"
 import { acceptsResult, takenElements } from "../durableQueue/elementOwnership.ts"
 import { startCleaner } from "../maintenance/cleaner.ts"
 import { findResumeRefusal } from "../retry/stepsAfterFailure.ts"
+import { recognizesWithCompensation } from "../run/cutOffs.ts"
 import { Callers } from "../run/failureLog.ts"
 import { EXPIRY_REMEDY } from "../run/finalizers.ts"
 import { CurrentFrame, withFrame } from "../run/runState.ts"
@@ -194,6 +196,9 @@ const resumeIfSafe = Effect.fnUntraced(function*(tx: Attempt, address: Address) 
 export const RegisteredWorkflows = new Registry<RegisteredWorkflow>("workflow")
 
 export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {
+  if (!recognizesWithCompensation()) {
+    return yield* Effect.die(new Error(describeEffectProblem(["see that withCompensation was cut off"])))
+  }
   // `closed` opens when this layer closes, and interrupts the callers that wait for an execution. `stopped` also opens
   // if the tenant's layer stops first, and wakes those callers, because their watches would no longer fire.
   const engine: Engine = { tenant, closed: yield* Latch.make(), stopped: yield* Latch.make(), registered: new Map() }

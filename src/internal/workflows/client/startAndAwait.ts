@@ -278,19 +278,20 @@ export const execute = Effect.fnUntraced(function*(
     if (frame !== undefined) noteStart(frame, `execute/${address.workflow}/${id}`)
     // A parent of another tenant or engine must not suspend, because nothing would wake it.
     const isDone = parent === undefined ? isSettled : isFinished
-    const status = yield* recorded(
-      "execute",
-      address,
-      executeRoot(engine, address, start, discard ? undefined : isDone)
-    )
+    const root = recorded("execute", address, executeRoot(engine, address, start, discard ? undefined : isDone))
+    const hasSucceeded = (status: Status | undefined) => discard || status?.state?.status === "succeeded"
+    const status = yield* frame?.run.cutOffs.followExecution(address, () => true, hasSucceeded, root) ?? root
     return discard ? undefined : noteDefects(frame, yield* toOutcome(workflow, address, status!))
   }
-  const { call, run: { history, isFinalizing, loop } } = frame!
+  const { call, run: { cutOffs, history, isFinalizing, loop } } = frame!
   if (!discard) noteAwaited(frame!, address)
   // An activity can have compensations of its own, which run before the function ends.
-  yield* startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.isCompensating)
-  if (discard) return
+  const started = startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.isCompensating)
   const path = ["child", address.workflow, id] as const
-  yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })
+  const ended = discard ? Effect.void : loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })
+  const hasFailed = () => (history.get(path)?.value as Exits.StoredExit | undefined)?._tag === "Failure"
+  const isLinked = () => history.get(path) !== undefined
+  yield* cutOffs.followExecution(address, isLinked, () => !hasFailed(), Effect.andThen(started, ended))
+  if (discard) return
   return noteDefects(frame, yield* decodeResult(workflow, address, history.get(path)!.value))
 })

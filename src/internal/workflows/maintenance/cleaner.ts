@@ -21,6 +21,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { withWarmUp } from "../../store/transaction/reads/warmUp.ts"
 import { type Address, isUnfinished, keyOf, neighbourKeys, readState, type State } from "../storage/layout.ts"
 import { clearRows, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
+import { isUnsettled } from "../storage/unsettled.ts"
 
 /** A short retention makes the passes more frequent, down to this time between them. */
 const MIN_DELAY_MILLIS = 1_000
@@ -34,8 +35,8 @@ const needsResult = (parent: State | undefined, child: State | undefined): boole
   parent?.status === "failed" ? parent.updatedAt < (child?.updatedAt ?? 0) : isUnfinished(parent)
 
 /**
- * Removes the rows of an execution whose retention has ended, unless a parent needs its result. `"again"` means that
- * more parents remain to be checked.
+ * Removes the rows of an execution whose retention has ended, unless a parent needs its result or an operator has yet
+ * to settle it. `"again"` means that more parents remain to be checked.
  */
 const expire = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -45,7 +46,7 @@ const expire = Effect.fnUntraced(function*(
     withWarmUp(tx, readState(tx, address), () => neighbourKeys(tx, address)),
     readParents(tx, address)
   ])
-  if (isUnfinished(state)) return "keep"
+  if (isUnfinished(state) || (yield* isUnsettled(tx, address, state))) return "keep"
   const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, address)))
   const released = parents.filter((_, index) => !needsResult(states[index], state))
   if (nextPage !== undefined || released.length < parents.length) {

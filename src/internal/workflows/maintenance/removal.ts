@@ -22,13 +22,18 @@ import { fitToKey } from "../definition/fitToKey.ts"
 import { toQueueJob } from "../durableQueue/jobNames.ts"
 import * as Layout from "../storage/layout.ts"
 import * as Executions from "../storage/stateMachine.ts"
+import { isUnsettled } from "../storage/unsettled.ts"
 
-/** Creates the error for an execution that has not finished, or whose result a parent still needs. */
-export const removalRefused = ({ id, workflow }: Layout.Address, reason: "unfinished" | "parent"): OperationRefused => {
-  const problem = reason === "unfinished"
-    ? "it has not finished. Interrupt it first, so that its compensations run"
-    : "an unfinished parent has not received its result. Wait until the parent has finished"
-  const message = `${Layout.formatAddress({ workflow, id })} cannot be removed: ${problem}, ` +
+const REFUSALS = {
+  unfinished: "it has not finished. Interrupt it first, so that its compensations run",
+  parent: "an unfinished parent has not received its result. Wait until the parent has finished",
+  unsettled: "it may have left something in effect, such as a charge, which `workflows get` shows. Undo that by " +
+    "hand and run `workflows settle`"
+}
+
+/** Creates the error for an execution that has not finished, whose result a parent still needs, or that is unsettled. */
+export const removalRefused = ({ id, workflow }: Layout.Address, reason: keyof typeof REFUSALS): OperationRefused => {
+  const message = `${Layout.formatAddress({ workflow, id })} cannot be removed: ${REFUSALS[reason]}, ` +
     "or use `workflows remove` with --force"
   return new OperationRefused({ reason, message, workflow, id })
 }
@@ -95,6 +100,7 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
   })
   for (const { address, state } of removed.values()) {
     if (!Layout.isFinished(state)) return yield* removalRefused(address, "unfinished")
+    if (yield* isUnsettled(tx, address, state)) return yield* removalRefused(address, "unsettled")
     const [children, queueOffers, queueResults] = yield* allReads([
       readEntryNames(tx, address, "child"),
       readEntryNames(tx, address, "value", `offer/${DURABLE_QUEUE_PREFIX}`),

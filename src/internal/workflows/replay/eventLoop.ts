@@ -230,7 +230,12 @@ export class EventLoop {
   /** Whether the function's next wait for an event has a mark, so that a replay must open it. */
   isMarked(key: string): boolean {
     const { awaited, cancelled, pending } = this.marks
-    return [pending, awaited, cancelled].some((ids) => ids.has(`${key}${this.#generationByKey.get(key) ?? 0}`))
+    return [pending, awaited, cancelled].some((ids) => ids.has(this.nextIdOf(key)))
+  }
+
+  /** Returns the id of the function's next wait for an event. */
+  nextIdOf(key: string): string {
+    return `${key}${this.#generationByKey.get(key) ?? 0}`
   }
 
   /** Returns the key of the activity that has received an event in any run, or awaits it. */

@@ -42,6 +42,8 @@ export class FiberStates implements Supervisor {
   readonly counts: Record<State, number> = { running: 0, event: 0, fiber: 0, semaphore: 0, shared: 0, async: 0 }
   /** Whether a fiber has waited for a promise or a callback of the application. */
   hasAwaitedPromise = false
+  /** Called with each new fiber, while the fiber that forks it is the current one. */
+  onFork: ((fiber: Fiber.Fiber<unknown, unknown>) => void) | undefined
   readonly #states = new Map<unknown, State>()
   readonly #onChange: () => void
 
@@ -69,7 +71,8 @@ export class FiberStates implements Supervisor {
     return this.#states.has(fiber)
   }
 
-  onStart(fiber: unknown): void {
+  onStart(fiber: Fiber.Fiber<unknown, unknown>): void {
+    this.onFork?.(fiber)
     this.#set(fiber, "running")
   }
 

@@ -34,6 +34,8 @@ export const toKey = (salt: string, compensatedAttempts: string, executionId: st
 /** The value of `compensatedAttempts` if no earlier attempt has compensated. */
 const NONE_COMPENSATED = "0"
 
+const MAX_REMEMBERED_KEYS = 10
+
 /** Returns the key that a workflow's function derives outside its activities, as for a `compensable` request. */
 export const toFunctionKey = (salt: string, executionId: string, name: string): string =>
   toKey(salt, NONE_COMPENSATED, executionId, name)
@@ -42,6 +44,8 @@ export const toFunctionKey = (salt: string, executionId: string, name: string): 
 export class KeyScope {
   /** Whether the scope's own compensations have begun, or a compensation has called its activity. */
   isCompensating: boolean
+  /** The first keys that the attempt and its inner activities have asked for, by name. An operator may need them. */
+  readonly derived = new Map<string, string>()
   readonly #run: Run
   readonly #attempt: Attempt | undefined
 
@@ -57,7 +61,15 @@ export class KeyScope {
   }
 
   derive(name: string): string {
-    return toKey(this.#run.salt, this.#compensatedAttempts(), this.#run.address.id, name)
+    const key = toKey(this.#run.salt, this.#compensatedAttempts(), this.#run.address.id, name)
+    this.#remember(name, key)
+    return key
+  }
+
+  #remember(name: string, key: string): void {
+    if (this.#attempt === undefined) return
+    if (this.derived.size < MAX_REMEMBERED_KEYS) this.derived.set(name, key)
+    this.#attempt.outer.#remember(name, key)
   }
 
   /**

@@ -21,7 +21,7 @@ export interface Observation extends Pick<Desk, "journal" | "provider" | "worker
   readonly problems: ReadonlyArray<string>
 }
 
-const rulesOfNode = (end: End, name: string, observation: Observation): Rules => {
+const rulesOfNode = ({ root }: Saga, end: End, name: string, observation: Observation): Rules => {
   const { counters, journal, logs, provider } = observation
   const { execution, id, names, status } = end
   const history = historyOf(journal, execution, name)
@@ -29,18 +29,31 @@ const rulesOfNode = (end: End, name: string, observation: Observation): Rules =>
   const undone = provider.countUndone(execution, name) + (counters.get(counterOf(execution, `undo ${name}`)) ?? 0)
   const always = { "has taken effect twice": applied > 1, "was undone twice": undone > 1 }
   if (name === FINALIZER) return { ...always, "has not run": has(history, "finalizer") && undone === 0 }
+  const isBooking = nodesOf(root).some((node) => node.kind === "booking" && node.name === name)
+  const isListed = has(history, "listed")
   if (status === "succeeded") {
     const warnings = logs.filter((log) =>
       log.includes(id) && /may be in effect/.test(log) && log.includes(`"${name}"`)
     ).length
     const isHeld = provider.countApplied(execution, name) > 0 && !names.includes(name)
+    const isUnused = isHeld || isUnanswered(history)
     return {
       ...always,
       "is part of a success, but has not taken effect": names.includes(name) && applied === 0,
-      "was compensated after a success": has(history, "find", "undo") || undone > 0,
+      "was compensated after a success": has(history, "find", "undo") ||
+        undone > (has(history, "undoneByHand") ? 1 : 0),
+      "is part of a success, but was listed": names.includes(name) && isListed,
+      "is unused after a success, but was not listed": (isBooking ? isHeld : isUnused) && !isListed,
       "has caused a warning in vain": names.includes(name) && warnings > 0,
-      [`may be in effect after a success, with ${warnings} warnings`]: (isHeld || isUnanswered(history)) &&
-        warnings !== 1
+      [`may be in effect after a success, with ${warnings} warnings`]: !isBooking && isUnused && warnings !== 1
+    }
+  }
+  if (isBooking) {
+    return {
+      ...always,
+      "is in effect after the end": applied > undone,
+      "was undone, but has not taken effect": undone > applied,
+      "was listed although its compensation has run": isListed && has(history, "undo")
     }
   }
   const lookup = callsOf(history, "find").findLast(({ end }) => end === "answered")
@@ -65,7 +78,7 @@ const findInEnd = (saga: Saga, end: End, observation: Observation): Array<string
   const { execution, status } = end
   if (!hasEnded(end)) return [`${execution} has not ended, but is ${status}: ${observation.problems.join("; ")}`]
   return [FINALIZER, ...nodesOf(saga.root).map(({ name }) => name)].flatMap((name) =>
-    listViolated(`${name} of ${execution}`, rulesOfNode(end, name, observation))
+    listViolated(`${name} of ${execution}`, rulesOfNode(saga, end, name, observation))
   )
 }
 
@@ -84,6 +97,9 @@ export const findViolations = (saga: Saga, observation: Observation): Array<stri
   )
   return [
     ...observation.ends.flatMap((end) => findInEnd(saga, end, observation)),
+    ...observation.problems.filter((problem) => problem.includes("left something")).map((problem) =>
+      `unsettled: ${problem}`
+    ),
     ...findInCalls(saga, journal, workers.crashedAt < Infinity),
     ...strayUndos.map(({ execution, name }) => `${name} of ${execution} has undone another request`),
     ...hasSentEarly ? ["a was cancelled before its first run, but has sent a request"] : []

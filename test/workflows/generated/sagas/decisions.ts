@@ -10,18 +10,10 @@ import { workflowOf } from "./workflows.ts"
 
 export type Unsettled = Effect.Success<ReturnType<typeof Admin.workflows.terminate>>
 
-/** The work that a command has left to the operator. `endedAt` is when the operator has seen the execution's end. */
-export interface Settlement {
-  readonly execution: string
-  readonly unsettled: Unsettled
-  endedAt?: number
-}
-
 export interface Desk {
   readonly saga: Saga
   readonly provider: Provider
   readonly journal: Journal
-  readonly settlements: Set<Settlement>
   /** The problems to which the operator has already reacted without reading them. */
   readonly skimmed: Set<string>
   readonly violations: Array<string>
@@ -78,6 +70,9 @@ const rulesOfGiveUp = ({ after, before, refusal, unsettled }: Outcome): Rules =>
       failed
     ),
     "returns a request that the engine still undoes": unsettled.requests.some(({ name }) => !failed.has(name)),
+    "has a request that is not returned by give-up": (after.unsettled?.requests ?? []).some(({ name }) =>
+      failed.has(name) && !unsettled.requests.some((request) => request.name === name)
+    ),
     "is not shown by get": unsettled.givenUp.some((name) => !after.unsettled?.givenUp.includes(name))
   }
 }
@@ -109,7 +104,8 @@ const judge = ({ journal, violations }: Desk, command: Command, execution: strin
   const isShown = (key: string) => after.unsettled?.requests.some((request) => request.key === key)
   violations.push(...listViolated(`${command} of ${execution}`, {
     ...command === "giveUp" ? rulesOfGiveUp(outcome) : rulesOfTerminate(outcome, own),
-    "returns a request that get does not show": unsettled?.requests.some(({ key }) => !isShown(key)) === true
+    "returns a request that get does not show": unsettled?.requests.some(({ key }) => !isShown(key)) === true,
+    "says that settling can begin before the end": unsettled?.isReady === true && !hasEnded(after)
   }))
 }
 
@@ -133,5 +129,4 @@ export const decide = Effect.fnUntraced(function*(desk: Desk, command: Command, 
   if (command === "terminate") desk.journal.push({ kind: "terminate", execution, at })
   for (const name of unsettled.givenUp.flatMap(namesIn)) desk.journal.push({ kind: "givenUp", execution, name, at })
   for (const { name, ...keys } of unsettled.requests) desk.journal.push({ kind: "returned", execution, name, keys })
-  desk.settlements.add({ execution, unsettled })
 })

@@ -22,10 +22,18 @@ export interface Call {
 /**
  * What a workflow's function has received from `compensable`, or that it has added its finalizer. Replays repeat these.
  * Or what the operator has learned about a node: that a command has `returned` its request with these `keys`, or that the
- * provider's search has not shown that request.
+ * tools have `listed` it. The operator has then undone it, or the provider's search has not shown it.
  */
 export interface Report {
-  readonly kind: "value" | "refusal" | "noAnswer" | "finalizer" | "returned" | "missedByHand"
+  readonly kind:
+    | "value"
+    | "refusal"
+    | "noAnswer"
+    | "finalizer"
+    | "returned"
+    | "listed"
+    | "undoneByHand"
+    | "missedByHand"
   readonly execution: string
   readonly name: string
   readonly message?: string

@@ -92,7 +92,28 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "tools/admin/workflows/repairs.ts",
     text: "requests: requestsOf(names)",
     replacement: "requests: []",
-    violation: /left in effect by a command that has not returned it/
+    violation: /is not returned by give-up/
+  },
+  {
+    name: "a success does not list a request whose answer it has not received",
+    file: "workflows/worker/leftToSettle.ts",
+    text: "hasSucceeded ? unanswered : []",
+    replacement: "[]",
+    violation: /is unused after a success, but was not listed/
+  },
+  {
+    name: "an activity that was cut off is not listed",
+    file: "workflows/run/cutOffs.ts",
+    text: "if (!work.mayBeInEffect()) return",
+    replacement: "return",
+    violation: /is in effect after the end|is unused after a success, but was not listed/
+  },
+  {
+    name: "the tools do not wait for a request that can still arrive",
+    file: "tools/admin/workflows/unsettled.ts",
+    text: "arrivalMillis > tx.timeMillis",
+    replacement: "false",
+    violation: /is in effect after the end/
   },
   {
     name: "terminate does not return a request that has no answer",

@@ -22,6 +22,13 @@ export interface Take {
   readonly reusedName?: string
 }
 
+/** An ordinary activity that calls the provider, with `withCompensation`. `guard` puts `Effect.uninterruptible` around both. */
+export interface Booking {
+  readonly kind: "booking"
+  readonly name: string
+  readonly guard: boolean
+}
+
 /** `ship` is an activity that has no compensation. */
 export interface Plain {
   readonly kind: "ship" | "sleep"
@@ -33,7 +40,7 @@ export interface Plain {
 export interface Choice {
   readonly kind: "afterRefusal" | "afterError" | "afterTimeout" | "race" | "namedRace"
   readonly name: string
-  readonly parts: readonly [Request, Request]
+  readonly parts: readonly [Request | Booking, Request | Booking]
 }
 
 /** `fork` and `forkDetach` fork the first part, run the others, and then join it. */
@@ -43,7 +50,7 @@ export interface Group {
   readonly parts: ReadonlyArray<Node>
 }
 
-export type Node = Request | Take | Plain | Choice | Group
+export type Node = Request | Booking | Take | Plain | Choice | Group
 
 export interface Order {
   readonly name: string
@@ -213,7 +220,34 @@ const generateFault = (root: Node, operator: Saga["operator"], random: SeededRan
 /** The gate runs the seeds from 1 to this one. */
 export const GATE_SEEDS = 120
 
-export const generate = (seed: number): Saga => {
+/** Turns some requests into bookings. It has its own random numbers, so that the other sagas of each seed stay the same. */
+const withBookings = (seed: number, saga: Saga): Saga => {
+  const random = new SeededRandom(seed, 7)
+  if (!random.chance(0.3)) return saga
+  const names = new Set<string>()
+  const convert = (node: Node): Node => {
+    if ("parts" in node) return { ...node, parts: node.parts.map(convert) } as Node
+    if (node.kind !== "request" || !random.chance(0.6)) return node
+    names.add(node.name)
+    return { kind: "booking", name: node.name, guard: random.chance(0.2) }
+  }
+  const root = convert(saga.root)
+  const answers = () => [...names].map((name) => [`send ${name}`, [random.chance(0.6) ? "slow" : "ok"]] as const)
+  const orders = saga.orders.map((order) => ({
+    ...order,
+    answers: { ...order.answers, ...Object.fromEntries(answers()) }
+  }))
+  // The provider forgets a key after a day, and only `compensable` stops repeating a request before that.
+  const crash = saga.crash && { ...saga.crash, downMillis: Math.min(saga.crash.downMillis, 9 * HOUR) }
+  const fault = saga.fault && saga.fault.millis < Infinity
+    ? { ...saga.fault, millis: Math.min(saga.fault.millis, 5 * MINUTE) }
+    : saga.fault
+  return { ...saga, root, orders, crash, fault }
+}
+
+export const generate = (seed: number): Saga => withBookings(seed, generateWithoutBookings(seed))
+
+const generateWithoutBookings = (seed: number): Saga => {
   const random = new SeededRandom(seed, 2)
   const pick: Pick = (...values) => values[random.between(0, values.length - 1)]!
   const maybe = <A>(probability: number, value: A) => random.chance(probability) ? value : undefined

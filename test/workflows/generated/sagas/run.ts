@@ -76,8 +76,8 @@ const patrol = Effect.fnUntraced(function*(desk: Desk, oneAtATime: Semaphore.Sem
   let [jumpMillis, progress] = [0, 0]
   for (let patrols = 0; patrols < MAX_PATROLS && violations.length === 0; patrols++) {
     const ends = yield* Effect.delay(readEnds, PATROL_MILLIS)
-    yield* settleByHand(desk)
-    if (ends.every(hasEnded) && provider.underWay.size === 0 && desk.settlements.size === 0) return
+    const isSettled = yield* settleByHand(desk)
+    if (ends.every(hasEnded) && provider.underWay.size === 0 && isSettled) return
     if (!isIdle(ends, journal)) continue
     yield* inspect(desk, ends, probed)
     const latest = provider.ledger.length + provider.undos.length + ends.filter(hasEnded).length
@@ -101,7 +101,6 @@ const runOrders = Effect.fnUntraced(function*(saga: Saga, logs: ReadonlyArray<st
     saga,
     provider,
     journal,
-    settlements: new Set(),
     skimmed: new Set(),
     violations: [],
     workers: { crashedAt: Infinity, hasFault: saga.fault?.fromMillis === 0, faultEndsAt: Infinity }

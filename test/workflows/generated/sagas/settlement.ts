@@ -1,40 +1,45 @@
 /**
- * Follows "Settle by hand" of docs/operations/workflow-repairs.md. The operator undoes only the requests that a command has
- * returned, so one that the command omits stays in effect, and shows in the provider's ledger.
+ * Follows "Settle by hand" of docs/operations/workflow-repairs.md. The operator learns of an execution only from the list of
+ * unsettled ones, waits only as long as the tools say, and undoes only what they name. So an execution or a step that the
+ * tools omit stays in effect, and a wait that is too short misses a request. Both show in the provider's ledger.
  */
 import { Clock, Effect } from "effect"
-import { Tenant } from "effect-dgen"
-import { DEFAULT_SETTLE_MILLIS } from "./checkCalls.ts"
-import { type Desk, detailOf, hasEnded, namesIn, type Settlement } from "./decisions.ts"
+import { Admin, Tenant } from "effect-dgen"
+import { type Desk, detailOf, namesIn } from "./decisions.ts"
 import { FINALIZER, nodesOf } from "./program.ts"
 import { Order, workflowOf } from "./workflows.ts"
 
-const settle = Effect.fnUntraced(function*(desk: Desk, settlement: Settlement) {
-  const { journal, provider, saga } = desk
-  const { execution, unsettled } = settlement
-  const { isTerminated, steps, ...detail } = yield* Tenant.transact(detailOf(execution))
-  if (!hasEnded(detail)) return
+const settle = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, execution: string) {
+  const { isTerminated, status, steps, unsettled, workflow } = yield* Tenant.transact(detailOf(execution))
+  if (unsettled?.isReady !== true) return
   const now = yield* Clock.currentTimeMillis
-  settlement.endedAt ??= now
-  if (now < settlement.endedAt + DEFAULT_SETTLE_MILLIS) return
-  desk.settlements.delete(settlement)
   const undo = (name: string) => {
-    if (provider.countUndone(execution, name) === 0) provider.undos.push({ execution, name })
+    if (provider.countUndone(execution, name) > 0) return
+    provider.undos.push({ execution, name })
+    journal.push({ kind: "undoneByHand", execution, name })
   }
-  const isOwed = detail.status !== "succeeded"
-  for (const { key, name } of isOwed ? unsettled.requests : []) {
+  const cutOff = unsettled.cutOff.map(({ name, text }) => ({ name, key: /\) is (\w+)/.exec(text)?.[1] ?? "" }))
+  for (const { key, name } of [...unsettled.requests, ...cutOff]) {
+    journal.push({ kind: "listed", execution, name })
     if (provider.search(key, now) >= 0) undo(name)
     else journal.push({ kind: "missedByHand", execution, name })
   }
   const hasSucceeded = (name: string) =>
     steps.items.some((step) => step.name === name && step.exit?.outcome === "succeeded")
   const isLeft = (name: string) => isTerminated || unsettled.givenUp.flatMap(namesIn).includes(name)
-  for (const { kind, name } of isOwed ? nodesOf(saga.root) : []) {
+  for (const { kind, name } of status === "succeeded" ? [] : nodesOf(saga.root)) {
     const isTaken = (kind === "take" || kind === "debit") && hasSucceeded(name) && !hasSucceeded(`undo ${name}`)
-    if (isTaken && isLeft(name)) undo(name)
+    // A booking that was in progress at a termination has no step, so the operator asks the provider.
+    const isBooked = kind === "booking" && provider.countApplied(execution, name) > 0
+    if ((isTaken || isBooked) && isLeft(name)) undo(name)
   }
   if (saga.hasFinalizer && workflowOf(execution) === Order && isLeft(FINALIZER)) undo(FINALIZER)
+  yield* Tenant.transact(Admin.workflows.settle(workflow, execution))
 })
 
-/** Does the work whose execution has ended, and whose wait for late requests is over. */
-export const settleByHand = (desk: Desk) => Effect.forEach([...desk.settlements], (each) => settle(desk, each))
+/** Settles each listed execution for which the tools allow that. Returns whether the list was empty. */
+export const settleByHand = Effect.fnUntraced(function*(desk: Desk) {
+  const { items } = yield* Tenant.transact(Admin.workflows.unsettled())
+  for (const { idempotencyKey } of items) yield* settle(desk, idempotencyKey!)
+  return items.length === 0
+})

@@ -5,6 +5,7 @@ import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect
 import { type Action, type Call, type Journal, MINUTE, type Report } from "./journal.ts"
 import {
   BAD_RESULT,
+  type Booking,
   type Choice,
   FINALIZER,
   type Group,
@@ -102,6 +103,23 @@ const plainUndo = (execution: string, name: string) =>
     )
   }).pipe(Activity.retry({ schedule: Schedule.spaced(20 * MINUTE) }), Effect.orDie)
 
+/** The provider answers each booking, because an activity that fails tells the engine that it has had no effect. */
+const interpretBooking = (execution: string, { guard, name }: Booking): Body => {
+  const execute = DgenWorkflow.idempotencyKey(name).pipe(
+    Effect.flatMap((key) =>
+      callProvider(
+        "send",
+        { execution, name, key },
+        (provider, request) => provider.send({ ...request, answer: request.answer === "slow" ? "slow" : "ok" })
+      )
+    ),
+    Effect.orDie,
+    Effect.asVoid
+  )
+  const booking = Workflow.withCompensation(Activity.make({ name, execute }), () => plainUndo(execution, name))
+  return Effect.as(guard ? Effect.uninterruptible(booking) : booking, [name])
+}
+
 /** The key of the counter that says how often the transaction `name` has committed. */
 export const counterOf = (execution: string, name: string) => `${execution} ${name}`
 
@@ -160,6 +178,8 @@ const interpret = (execution: string, node: Node): Body => {
   switch (node.kind) {
     case "request":
       return interpretRequest(execution, node)
+    case "booking":
+      return interpretBooking(execution, node)
     case "take":
     case "debit":
       return interpretTake(execution, node)

@@ -89,6 +89,8 @@ export const WORKFLOW_RULES = [
     Layout.StartedBy,
     (tx, row) => expectIndexed(tx, row, { workflow: row.key[2], id: row.key[3] }, "list by starting server")
   ),
+  // An older release leaves the entry of an execution that it removes, and the lists skip such an entry.
+  rule(Layout.UnsettledIndex, () => Effect.void),
   ...[Layout.Inbox, Layout.Parents, Layout.Results, Layout.Waits, Layout.FailingActivities].map((
     table: Layout.ExecutionTable
   ) =>
@@ -105,6 +107,8 @@ export const WORKFLOW_RULES = [
     Layout.DeferredsAndClocks,
     Layout.Children,
     Layout.Protections,
+    Layout.OwedRecords,
+    Layout.SettleTimes,
     Layout.Patches,
     Layout.MarkRows,
     Layout.OperationValues

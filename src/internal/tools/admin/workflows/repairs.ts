@@ -6,8 +6,8 @@
  * - `workflows resume` runs it again now.
  *
  * The first two can leave a customer charged, and a forced `resume` can refund twice. Each therefore refuses an
- * execution that it is not meant for, and names the command that is. The first two also return what the operator must
- * undo by hand: the _requests_ of `DgenWorkflow.compensable` that may still be in effect. That list must be complete:
+ * execution that it is not meant for, and names the command that is. The first two also list the execution as unsettled
+ * (`unsettled.ts`), with the _requests_ of `DgenWorkflow.compensable` that may still be in effect. That list must be complete:
  *
  * 1. `give-up` and `terminate` revoke the lease of a run in progress, and no later run works on the listed requests.
  *    The list is therefore final, and is stored in the same transaction.
@@ -15,7 +15,6 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
-import { formatElement } from "../../../base/diagnostics/formatElement.ts"
 import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
@@ -32,80 +31,9 @@ import { toFunctionKey } from "../../../workflows/run/idempotencyKeys.ts"
 import { firstAttemptOf } from "../../../workflows/storage/firstAttempts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import * as Executions from "../../../workflows/storage/stateMachine.ts"
+import { updateRecord, writeDecisions } from "../../../workflows/storage/unsettled.ts"
 import * as List from "./list.ts"
-
-/**
- * What an operator must settle by hand, after `Admin.workflows.giveUp` or `Admin.workflows.terminate`.
- *
- * @stability unstable
- */
-export interface Unsettled {
-  /** The compensations and finalizers that are given up, such as `the compensation of "charge"`. */
-  readonly givenUp: ReadonlyArray<string>
-  /**
-   * The `compensable` requests that may be in effect, and that the engine will not undo. `key` is the idempotency key that
-   * `send` has received, and `compensationKey` is the one for `compensate`.
-   */
-  readonly requests: ReadonlyArray<{ readonly name: string; readonly key: string; readonly compensationKey: string }>
-  /** What to do, in sentences. It depends on how the execution has ended. */
-  readonly advice: string
-}
-
-// --- what is left to settle ---
-
-const PROCEDURE = "The steps are in docs/operations/workflow-repairs.md#settle-by-hand."
-
-const END_ADVICE = "Wait until the execution has ended. If it has succeeded, undo nothing, and leave its children."
-
-/** An execution can be terminated after its last step has taken effect. */
-const SHIPMENT_ADVICE = "Wait for the settleTime, which is five minutes by default. Check the steps, and also the " +
-  "work that was in progress, which leaves no step. If the order has shipped and is not recalled, undo nothing."
-
-/** Neither command interrupts a child that a compensation has started, and such a child can still refund. */
-const CHILDREN_ADVICE = "Before you undo anything, check each child that `workflows get` lists, and its children. " +
-  "Interrupt each that has not ended, with --unsafe if it hangs, or settle it if it is stopped, and wait for its end. " +
-  "If another parent needs a child, leave the child and its work."
-
-const UNDO_ADVICE = "When no request or refund is pending, undo by hand what is still in effect of each request. " +
-  "Judge that by the request's status at the provider, and not by the compensation's key."
-
-const adviceFor = (state: Layout.State, { requests }: Layout.Unsettled): string => {
-  const missingWork = state.isTerminated
-    ? "Other steps and finalizers may need work by hand too."
-    : "Check whether any other work of what is given up is missing, and if so, do it by hand."
-  if (state.status === "succeeded") {
-    return "The execution has succeeded, so undo none of its requests, and leave its children. Check whether the " +
-      `work of a finalizer is missing, and if so, do it by hand. ${PROCEDURE}`
-  }
-  return [
-    ...Layout.isFinished(state) ? [] : [END_ADVICE],
-    SHIPMENT_ADVICE,
-    CHILDREN_ADVICE,
-    ...requests.length === 0 ? [] : [UNDO_ADVICE],
-    missingWork,
-    PROCEDURE
-  ].join(" ")
-}
-
-const toUnsettled = (state: Layout.State, stored: Layout.Unsettled): Unsettled => ({
-  givenUp: stored.givenUp.map((name) => sanitizeText(name)),
-  requests: stored.requests.map((request) => ({ ...request, name: sanitizeText(request.name) })),
-  advice: adviceFor(state, stored)
-})
-
-/** Only for `workflows get`, which causes no conflicts and shows an execution even if this entry is damaged. */
-export const readUnsettled = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address, state: Layout.State) {
-  const key = Layout.keyOf(tx, address, "history", Layout.UNSETTLED)
-  const [stored] = Chunks.assemble(yield* tx.getRange(key, Ranges.endOf(key), { snapshot: true }))
-  const entry = stored && Layout.decodeEntry(stored)
-  return entry && toUnsettled(state, entry.value as Layout.Unsettled)
-})
-
-export const formatRequest = ({ compensationKey, key, name }: Unsettled["requests"][number]): string =>
-  `${formatElement(name)} with the key ${key}, whose compensation has the key ${compensationKey}`
-
-export const formatUnsettled = ({ advice, requests }: Unsettled): string =>
-  [...requests.map((request) => `Not undone: ${formatRequest(request)}.`), advice].join(" ")
+import { readUnsettled } from "./unsettled.ts"
 
 const readEntries = (tx: Attempt, address: Layout.Address, begin: Uint8Array, end = Ranges.endOf(begin)) =>
   Effect.flatMap(
@@ -183,11 +111,28 @@ const readForDecision = Effect.fnUntraced(function*({ id, workflow }: Layout.Add
   return { tx, address, open, earlier, state: yield* requireState(tx, address) }
 })
 
-const writeUnsettled = (tx: Attempt, address: Layout.Address, value: Layout.Unsettled): void => {
-  const key = Layout.keyOf(tx, address, "history", Layout.UNSETTLED)
-  Chunks.clear(tx, key)
-  Layout.writeEntry(tx, key, { at: tx.timeMillis, value })
-}
+/** Stores a decision, lists the execution as unsettled, and replaces its run. */
+const decide = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Layout.Address,
+  state: Layout.State,
+  decisions: Layout.Unsettled,
+  change?: Partial<Layout.State>
+) {
+  writeDecisions(tx, address, decisions)
+  yield* Executions.replaceRun(tx, address, state, {
+    ...change,
+    problem: undefined,
+    cachedRun: undefined,
+    mayOwe: true
+  })
+  yield* updateRecord(tx, address, (items) => items)
+})
+
+/** Returns what is left to settle after a command, with only these of the operator's decisions. */
+const readOutcome = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address, decisions: Layout.Unsettled) {
+  return (yield* readUnsettled(tx, address, yield* requireState(tx, address), decisions))!
+})
 
 export const askToGiveUp = Effect.fnUntraced(function*({ id, workflow }: Layout.Address) {
   const state = yield* requireState(yield* CurrentAttempt, { workflow, id })
@@ -205,21 +150,18 @@ export const giveUp = Effect.fnUntraced(function*(input: Layout.Address) {
   const requestsOf = (givenUp: ReadonlyArray<Tuple.Element>) =>
     open.filter(({ name }) => givenUp.includes(fitToKey(nameOfCompensation(name))))
   const givenUp = [...earlier.givenUp, ...names]
-  writeUnsettled(tx, address, { givenUp, requests: requestsOf(givenUp) })
-  yield* Executions.replaceRun(tx, address, state, { problem: undefined, cachedRun: undefined })
-  return toUnsettled(state, { givenUp: names, requests: requestsOf(names) })
+  yield* decide(tx, address, state, { givenUp, requests: requestsOf(givenUp) })
+  return yield* readOutcome(tx, address, { givenUp: names, requests: requestsOf(names) })
 })
 
 export const terminate = Effect.fnUntraced(function*(input: Layout.Address) {
   const { address, earlier, open, state, tx } = yield* readForDecision(input)
   // A repetition returns the same requests, in case the first answer was lost.
-  if (state.isTerminated) return toUnsettled(state, earlier)
+  if (state.isTerminated) return yield* readOutcome(tx, address, earlier)
   if (!canTerminate(state)) return yield* refuseCommand(address, state, "it was not terminated")
-  const unsettled = { givenUp: earlier.givenUp, requests: open }
-  writeUnsettled(tx, address, unsettled)
-  const change = { isTerminated: true, interrupt: "unsafe", problem: undefined, cachedRun: undefined } as const
-  yield* Executions.replaceRun(tx, address, state, change)
-  return toUnsettled({ ...state, ...change }, unsettled)
+  const decisions = { givenUp: earlier.givenUp, requests: open }
+  yield* decide(tx, address, state, decisions, { isTerminated: true, interrupt: "unsafe" })
+  return yield* readOutcome(tx, address, decisions)
 })
 
 export const resume = Effect.fnUntraced(function*(

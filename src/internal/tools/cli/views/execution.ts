@@ -14,8 +14,8 @@ import {
   formatStepName,
   workflowOperations
 } from "../../admin/workflows/operations.ts"
-import { formatRequest } from "../../admin/workflows/repairs.ts"
 import { compareSteps } from "../../admin/workflows/steps.ts"
+import { listLines } from "../../admin/workflows/unsettled.ts"
 import { view } from "../commands/adminOperations.ts"
 import { toLines, write, writeFields, writeJson, writeNote } from "../terminal/output.ts"
 import { formatValueInline, writeTable } from "../terminal/values.ts"
@@ -35,9 +35,7 @@ export const executionView = view(
       ["key", detail.idempotencyKey],
       ["status", detail.isTerminated ? `${detail.status}, terminated by an operator` : formatStatus(detail)],
       ["problem", detail.problem?.message],
-      ...unsettled?.givenUp.map((name) => ["given up", name] as const) ?? [],
-      ...unsettled?.requests.map((request) => ["not undone", formatRequest(request)] as const) ?? [],
-      ["by hand", unsettled?.advice],
+      ...unsettled === undefined ? [] : listLines(unsettled),
       ["queued", detail.queued?.message],
       ["started", formatTime(detail.startedAt)],
       ["updated", formatTime(detail.updatedAt)],

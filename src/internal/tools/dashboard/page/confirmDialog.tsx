@@ -19,6 +19,8 @@ export interface Confirmation {
    * `undefined`.
    */
   readonly form?: ((set: (fields: object | undefined) => void) => ComponentChildren) | undefined
+  /** Replaces the server's report in the toast, if the page itself shows the result. */
+  readonly successText?: string | undefined
   /** Default: refreshes every query on the page. */
   readonly onSuccess?: (() => void) | undefined
 }
@@ -93,7 +95,7 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     try {
       const { message } = await mutate({ ...confirmation.body, ...fields }, showProgress)
       close()
-      showToast(id, { title, text: message, phase: "succeeded" })
+      showToast(id, { title, text: confirmation.successText ?? message, phase: "succeeded" })
       const { onSuccess = refreshQueries } = confirmation
       onSuccess()
     } catch (cause) {

@@ -23,11 +23,12 @@ export const MutationButton = <const Body extends MutationBody>(props: {
   readonly body: OnlyFieldsOf<Body["operation"], Body>
   readonly form?: ((set: SetFields<Body["operation"]>) => ComponentChildren) | undefined
   readonly onSuccess?: (() => void) | undefined
+  readonly successText?: string
   readonly tone?: "plain" | "primary" | "danger"
   readonly large?: boolean
   readonly children: ComponentChildren
 }) => {
-  const { body, children, form, object, onSuccess, question, tone = "plain", verb } = props
+  const { body, children, form, object, onSuccess, question, successText, tone = "plain", verb } = props
   const onPress = () =>
     confirmMutation({
       title: question,
@@ -36,7 +37,8 @@ export const MutationButton = <const Body extends MutationBody>(props: {
       danger: tone === "danger",
       body,
       form,
-      onSuccess
+      onSuccess,
+      successText
     })
   return useContext(CanWrite)
     ? (

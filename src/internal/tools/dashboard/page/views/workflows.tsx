@@ -7,6 +7,7 @@ import { WORKFLOW_FAMILY } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 import { RetryButton } from "../retryButton.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
+import { UnsettledExecutions } from "./execution/unsettled.tsx"
 import { TypeStatus } from "./jobTypes.tsx"
 
 type ExecutionRow = Row<"workflows.list">
@@ -79,6 +80,7 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
       actions={!isEdited && <RetryAll params={params} />}
     >
       <Counts cursor={params["workflowsCursor"]} workflow={workflow} />
+      <UnsettledExecutions params={params} />
       <TimeFilter filter={filter} setEdited={setEdited} />
       <Loaded polled={polled}>
         {(data) => (

@@ -1,0 +1,264 @@
+/**
+ * Tells an operator what an execution has left to settle by hand, and when that is safe. A refund that comes too early can
+ * miss a charge that is still on its way, come on top of a child's refund, or precede a shipment. So the operator is told
+ * to wait until the execution and its known work have ended, and no request can arrive any more.
+ */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import { formatElement } from "../../../base/diagnostics/formatElement.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { MAX_TIME_MILLIS, toDateTime } from "../../../jobs/definition/model.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as Layout from "../../../workflows/storage/layout.ts"
+import {
+  DEFAULT_SETTLE_MILLIS,
+  readDecisions,
+  readRecord,
+  readSettleTime
+} from "../../../workflows/storage/unsettled.ts"
+import { formatCutOff, isRequest } from "../../../workflows/worker/leftToSettle.ts"
+import { formatTime } from "../display/format.ts"
+import { findUnfinishedWork, type Search, type UnfinishedWork } from "./unfinishedWork.ts"
+
+/**
+ * What an execution may have left in effect.
+ *
+ * @stability unstable
+ */
+export interface LeftInEffect {
+  /**
+   * The compensations and finalizers that are given up, such as `the compensation of "charge"`. It includes one that has
+   * failed inside an activity, and that an interrupt has dropped.
+   */
+  readonly givenUp: ReadonlyArray<string>
+  /**
+   * The `compensable` requests that may be in effect, and that the engine will not undo. `key` is the idempotency key that
+   * `send` has received, and `compensationKey` is the one for `compensate`. After a success, they are only the requests
+   * whose answer the function has not received.
+   */
+  readonly requests: ReadonlyArray<{ readonly name: string; readonly key: string; readonly compensationKey: string }>
+  /**
+   * The work under `withCompensation` that was cut off. `name` is that of an activity, of a workflow, or of the deferred
+   * of a queue's element. `text` describes it with its idempotency keys or its id.
+   */
+  readonly cutOff: ReadonlyArray<{ readonly name: string; readonly text: string }>
+  /** The number of further requests and steps beyond the first 1,000. Only the log of the execution's end has them. */
+  readonly omitted: number
+}
+
+/**
+ * What an operator must settle by hand, and whether that can begin.
+ *
+ * @stability unstable
+ */
+export interface Unsettled extends LeftInEffect {
+  /** The descendants, detached executions and elements of queues that have not finished. */
+  readonly unfinished: ReadonlyArray<UnfinishedWork>
+  /** Until when a request of a finished execution can still arrive. It is `undefined` once that time is over. */
+  readonly arrivesUntil: DateTime.Utc | undefined
+  /** Whether the execution and all its known work have finished, and no request can arrive any more. */
+  readonly isReady: boolean
+  /** Says what to wait for, or else "no known work is unfinished". */
+  readonly progress: string
+  /** When an operator has declared the execution settled. */
+  readonly settledAt: DateTime.Utc | undefined
+  /** What to do, in sentences. It depends on `isReady`, and on how the execution has ended. */
+  readonly advice: string
+}
+
+// --- what is left ---
+
+/** Joins the record of the execution's end with the decisions of an operator. Its names are not sanitized yet. */
+const join = (
+  { status }: Pick<Layout.State, "status">,
+  record: Layout.OwedRecord | undefined,
+  decisions: Layout.Unsettled | undefined
+): LeftInEffect => {
+  const items = record?.items ?? []
+  const found = items.filter(isRequest).map(({ keys, name }) => ({
+    name,
+    key: keys[0]?.key ?? "",
+    compensationKey: keys[1]?.key ?? ""
+  }))
+  // `terminate` lists all requests, but a function that has succeeded relies on those whose answer it has received.
+  const decided = status === "succeeded" ? [] : decisions?.requests ?? []
+  return {
+    givenUp: [...decisions?.givenUp ?? [], ...items.filter(({ kind }) => kind === "finalizer").map(({ name }) => name)],
+    requests: [...new Map([...decided, ...found].map((request) => [request.key, request])).values()],
+    cutOff: items.filter((item) => !isRequest(item) && item.kind !== "finalizer")
+      .map((item) => ({ name: item.name, text: formatCutOff(item) })),
+    omitted: record?.omitted ?? 0
+  }
+}
+
+const sanitize = ({ cutOff, givenUp, omitted, requests }: LeftInEffect): LeftInEffect => ({
+  givenUp: givenUp.map((name) => sanitizeText(name)),
+  requests: requests.map((request) => ({ ...request, name: sanitizeText(request.name) })),
+  cutOff: cutOff.map(({ name, text }) => ({ name: sanitizeText(name), text: sanitizeText(text) })),
+  omitted
+})
+
+export const toLeftInEffect = (...parts: Parameters<typeof join>): LeftInEffect => sanitize(join(...parts))
+
+// --- when it is safe ---
+
+/** Returns the longest `settleTime` of the requests. Other work has none, so the default stands for it. */
+const readSettleMillis = (tx: Attempt, address: Layout.Address, { cutOff, requests }: LeftInEffect) => {
+  const least = requests.length === 0 || cutOff.length > 0 ? DEFAULT_SETTLE_MILLIS : 0
+  return Effect.map(
+    allReads(requests.map(({ name }) => readSettleTime(tx, address, name))),
+    (all) => all.reduce((a, b) => Math.max(a, b), least)
+  )
+}
+
+/**
+ * Returns the time until which a request can arrive. An execution sends none after its end. A descendant that has not
+ * succeeded may have abandoned one, as at an unsafe interrupt, so the wait begins again with its end.
+ */
+const readArrivalMillis = Effect.fnUntraced(
+  function*(tx: Attempt, address: Layout.Address, state: Layout.State, left: LeftInEffect, { finished }: Search) {
+    const settleMillis = yield* readSettleMillis(tx, address, left)
+    const ofDescendant = Effect.fnUntraced(function*({ address, state }: Search["finished"][number]) {
+      if (state.mayOwe !== true) return state.status === "succeeded" ? 0 : state.updatedAt + settleMillis
+      const stored = yield* allReads([readRecord(tx, address, "snapshot"), readDecisions(tx, address, "snapshot")])
+      return state.updatedAt + (yield* readSettleMillis(tx, address, join(state, ...stored)))
+    })
+    const times = yield* allReads(finished.map(ofDescendant))
+    return Math.min(MAX_TIME_MILLIS, Math.max(Layout.isFinished(state) ? state.updatedAt + settleMillis : 0, ...times))
+  }
+)
+
+const READY = "no known work is unfinished"
+
+const describeProgress = (state: Layout.State, search: Search, arrivesUntil: DateTime.Utc | undefined): string => {
+  if (!Layout.isFinished(state)) return "the execution has not ended"
+  if (search.unfinished.length > 0) return "work that it has started is unfinished"
+  if (arrivesUntil !== undefined) return `a request can still arrive until ${formatTime(arrivesUntil)}`
+  return search.isTruncated ? "it has started more work than the tools can examine, so check the rest yourself" : READY
+}
+
+const UNSEEN_WORK = "jobs, messages, executions of startTx, removed children, and what a step in progress has started"
+
+const PROCEDURE = "The steps are in docs/operations/workflow-repairs.md#settle-by-hand."
+
+const adviceFor = (state: Layout.State, left: LeftInEffect, mustWait: boolean): string => {
+  if (mustWait) return `Undo nothing yet. \`workflows get\` says when you can begin. ${PROCEDURE}`
+  const hasSucceeded = state.status === "succeeded"
+  const hasWork = left.requests.length + left.cutOff.length > 0
+  const undo = hasSucceeded
+    ? "Look each listed request and step up at its provider. Undo it if it is in effect and another has replaced it, " +
+      "but keep it if the result relies on it."
+    : "Otherwise undo what the provider shows as still in effect. Judge that by the status of each request, and not " +
+      "by the key of its compensation."
+  return [
+    hasSucceeded
+      ? `The execution has succeeded${hasWork ? "." : ", so undo none of its requests."}`
+      : "Ask the system that ships whether the order has shipped. If it has, or if a parent will ship it, undo nothing.",
+    ...hasWork || !hasSucceeded ? [undo] : [],
+    ...left.givenUp.length > 0 ? ["Do the work of what is given up, if it is missing."] : [],
+    ...state.isTerminated
+      ? [
+        `Check the finalizers too${
+          hasSucceeded ? "" : ", each step with a compensation, and the step that was in progress"
+        }.`
+      ]
+      : [],
+    "Then run `workflows settle`.",
+    PROCEDURE
+  ].join(" ")
+}
+
+const SETTLED = "An operator has settled this execution, so undo nothing more."
+
+/**
+ * Returns what is left to settle, or `undefined` if there is nothing. It causes no conflicts, and tolerates damage.
+ * `shown` replaces the stored decisions of the operator.
+ */
+export const readUnsettled = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Layout.Address,
+  state: Layout.State,
+  shown?: Layout.Unsettled
+): Effect.fn.Return<Unsettled | undefined> {
+  const [record, decisions] = yield* allReads([
+    readRecord(tx, address, "snapshot"),
+    shown === undefined ? readDecisions(tx, address, "snapshot") : Effect.succeed(shown)
+  ])
+  if (record === undefined && decisions === undefined) return undefined
+  const left = join(state, record, decisions)
+  const search = yield* findUnfinishedWork(tx, address, state)
+  const arrivalMillis = yield* readArrivalMillis(tx, address, state, left, search)
+  const arrivesUntil = arrivalMillis > tx.timeMillis ? toDateTime(arrivalMillis) : undefined
+  const progress = describeProgress(state, search, arrivesUntil)
+  const settledMillis = record === undefined ? decisions?.settledAt : undefined
+  const mustWait = !Layout.isFinished(state) || search.unfinished.length > 0 || arrivesUntil !== undefined
+  return {
+    ...sanitize(left),
+    unfinished: search.unfinished,
+    arrivesUntil,
+    isReady: progress === READY,
+    progress,
+    settledAt: settledMillis === undefined ? undefined : toDateTime(settledMillis),
+    advice: settledMillis === undefined ? adviceFor(state, left, mustWait) : SETTLED
+  }
+})
+
+// --- texts ---
+
+type Line = readonly [title: string, text: string]
+
+const formatRequest = ({ compensationKey, key, name }: Unsettled["requests"][number]): string =>
+  `${formatElement(name)} with the key ${key}, whose compensation has the key ${compensationKey}`
+
+const formatWork = ({ id, isShared, kind, name, status }: UnfinishedWork): string => {
+  const sharing = kind === "detached" ? ", which other executions may use too" : ""
+  return `${kind} ${name} ${id} (${status})${isShared ? ", shared: do not end it" : sharing}`
+}
+
+const listLeft = ({ cutOff, omitted, requests }: LeftInEffect): ReadonlyArray<Line> => [
+  ...requests.map((request): Line => ["not undone", formatRequest(request)]),
+  ...cutOff.map(({ text }): Line => ["cut off", text]),
+  ...omitted > 0 ? [["not shown", `${omitted} more, which the log of the execution's end names`] as const] : []
+]
+
+const listGivenUp = ({ givenUp }: LeftInEffect): ReadonlyArray<Line> => givenUp.map((name) => ["given up", name])
+
+const listWork = ({ unfinished }: Unsettled): ReadonlyArray<Line> =>
+  unfinished.map((work) => ["unfinished", formatWork(work)])
+
+const listState = ({ progress }: Unsettled): ReadonlyArray<Line> => [["progress", progress], ["not seen", UNSEEN_WORK]]
+
+/** Returns the lines of `workflows get`. */
+export const listLines = (unsettled: Unsettled): ReadonlyArray<Line> => [
+  ...listGivenUp(unsettled),
+  ...listLeft(unsettled),
+  ...unsettled.settledAt === undefined
+    ? [...listWork(unsettled), ...listState(unsettled)]
+    : [["settled", formatTime(unsettled.settledAt)] as const],
+  ["by hand", unsettled.advice]
+]
+
+/** Maximum number of lines in a summary, and of unfinished work in the answer of a command. */
+const MAX_LINES = 10
+
+const toSentences = (lines: ReadonlyArray<Line>, max = Infinity): ReadonlyArray<string> => [
+  ...lines.slice(0, max).map(([title, text]) => `${title[0]!.toUpperCase()}${title.slice(1)}: ${text}.`),
+  ...lines.length > max ? [`And ${lines.length - max} more.`] : []
+]
+
+/** Returns the steps and keys in one line, for lists. */
+export const summarize = ({ isTerminated }: Layout.State, left: LeftInEffect): string =>
+  [
+    ...isTerminated ? ["An operator has terminated it."] : [],
+    ...toSentences([...listLeft(left), ...listGivenUp(left)], MAX_LINES)
+  ].join(" ")
+
+/** Returns what `give-up` and `terminate` print. */
+export const formatUnsettled = (unsettled: Unsettled): string =>
+  [
+    ...toSentences(listLeft(unsettled)),
+    ...toSentences(listWork(unsettled), MAX_LINES),
+    ...toSentences(listState(unsettled)),
+    unsettled.advice
+  ].join(" ")

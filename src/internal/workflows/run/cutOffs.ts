@@ -1,0 +1,244 @@
+/**
+ * Finds the work that Effect's `withCompensation` leaves in effect. It registers its compensation only when its effect has
+ * succeeded. Suppose that a trip books a hotel and a flight together, and the flight is sold out. The hotel's activity is
+ * then _cut off_: it is interrupted, although its request may have arrived, and nothing cancels the booking.
+ *
+ * A _region_ is one run of the effect that was passed to `withCompensation`. Its _work_ is the activities, the children
+ * and the elements of a `DurableQueue` that it starts. Work is cut off if it is interrupted after it may have started, or
+ * if it has succeeded and its region is then interrupted. Nothing is stopped or undone here. The commit that ends the
+ * execution lists that work for an operator (`storage/unsettled.ts`).
+ *
+ * Owner: the run.
+ *
+ * 1. The history has an entry for work that was cut off, until the same work succeeds in a region that registers its
+ *    compensation. An operator's retry keeps that entry, because the function may not reach the work again.
+ * 2. Storing the start of an activity would cost a commit. So an activity that a replay reaches may have started in an
+ *    earlier run, unless the run that has cancelled it has stored that it had not.
+ */
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
+import * as Predicate from "effect/Predicate"
+import * as Workflow from "effect/workflow/Workflow"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
+import { type Continuation, continuationsOf, hasInterruption, onContinue } from "../../base/platform/effectInternals.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
+import type { EventLoop } from "../replay/eventLoop.ts"
+import type { StoredExit } from "../storage/exits.ts"
+import { type Address, type OwedItem, type Path, type State, toEventKey } from "../storage/layout.ts"
+import { cutOffOf, isCutOff, toItemKey, updateRecord } from "../storage/unsettled.ts"
+import type { History } from "./history.ts"
+import type { KeyScope } from "./idempotencyKeys.ts"
+
+/** The part of a run that this file uses. */
+interface Run {
+  readonly address: Address
+  readonly history: History
+  readonly loop: EventLoop
+  readonly keys: KeyScope
+  readonly lease: { readonly state: State | undefined } | undefined
+  readonly isEager: boolean
+  readonly now: number
+}
+
+type AnyFiber = Fiber.Fiber<unknown, unknown>
+
+interface Region {
+  /** The work that has succeeded, and has no compensation yet. */
+  readonly done: Array<Work>
+  hasEnded: boolean
+}
+
+interface Work {
+  readonly describe: () => OwedItem
+  readonly mayBeInEffect: () => boolean
+  /** Called if the work is interrupted. */
+  readonly onInterrupt?: () => void
+}
+
+/** Returns the source text of the function with which `withCompensation` registers a compensation. */
+const findRegistration = (): string | undefined => {
+  let continuations: ReadonlyArray<Continuation> = []
+  const probe = Effect.withFiber((fiber) => {
+    continuations = continuationsOf(fiber)
+    return Effect.interrupt
+  })
+  Effect.runSyncExit(Workflow.withCompensation(probe, () => Effect.void) as Effect.Effect<never>)
+  return continuations.length === 1 ? String(continuations[0]!.payload) : undefined
+}
+
+/** It is taken from the loaded Effect, so it also fits a minified bundle. */
+const REGISTRATION = /* @__PURE__ */ findRegistration()
+
+/** Whether the installed Effect lets this file see `withCompensation`. */
+export const recognizesWithCompensation = (): boolean => REGISTRATION !== undefined
+
+/** Returns where the history says that the wait `id` was cancelled before its activity started (2). */
+const unstartedOf = (id: string): Path => ["value", `unstarted/${id}`]
+
+const fit = (name: string): string => fitToKey(name) as string
+
+export class CutOffs {
+  readonly #run: Run
+  /** The regions by their continuations, and by the fibers that were forked inside them. */
+  readonly #regions = new WeakMap<Continuation | AnyFiber, Region>()
+  /** The regions that have not ended, by the fiber that runs them. */
+  readonly #openRegions = new Map<AnyFiber, Set<Region>>()
+  readonly #inProgress = new Set<Work>()
+  /** The work whose region has ended only because it was uninterruptible. It has a compensation, which a success skips. */
+  readonly #unused = new Map<string, OwedItem>()
+
+  constructor(run: Run) {
+    this.#run = run
+    run.loop.fibers.onFork = (fiber) => {
+      const forker = Fiber.getCurrent()
+      const region = forker !== undefined && run.loop.fibers.has(forker) ? this.#regionOf(forker) : undefined
+      if (region !== undefined) this.#regions.set(fiber, region)
+    }
+  }
+
+  /** Returns the work that was cut off, and that which the end of the execution would cut off, as in a detached fork. */
+  list(hasSucceeded: boolean): ReadonlyArray<OwedItem> {
+    const items = hasSucceeded ? [...this.#unused.values()] : []
+    for (const [key, { value }] of this.#run.history.entries) if (isCutOff(key)) items.push(value as OwedItem)
+    const done = [...this.#openRegions.values()].flatMap((regions) => [...regions].flatMap(({ done }) => done))
+    for (const work of [...done, ...this.#inProgress]) if (work.mayBeInEffect()) items.push(work.describe())
+    return items
+  }
+
+  /**
+   * Follows the `call` of an attempt, which succeeds with its stored exit. `keysOf` returns the attempt's keys once its body
+   * has started in this run. An `activityTx` or an `activitySql` has an effect only if its step is stored.
+   */
+  followActivity(
+    path: Extract<Path, { 0: "step" }>,
+    isTransaction: boolean,
+    keysOf: () => KeyScope | undefined,
+    call: Effect.Effect<unknown>
+  ): Effect.Effect<unknown> {
+    return this.#follow(call, (exit) => Predicate.isTagged(exit, "Success"), () => {
+      const { history, isEager, keys, loop } = this.#run
+      const name = path[1]
+      const id = loop.nextIdOf(toEventKey(path))
+      const wasCancelled = loop.marks.cancelled.has(id)
+      const isNew = isEager || loop.isPastHistory
+      const earlierStep = history.get(path)
+      const mayHaveStarted = () =>
+        wasCancelled ? history.get(unstartedOf(id)) === undefined : !isNew || keysOf() !== undefined
+      return {
+        describe: () => {
+          // After a crash, the names of the keys are unknown. Most activities use their own name.
+          const derived = keysOf()?.derived ?? new Map(isTransaction ? [] : [[name, keys.derive(name)]])
+          return {
+            kind: "activity",
+            name: fit(name),
+            keys: [...derived].map(([name, key]) => ({ name: fit(name), key }))
+          }
+        },
+        mayBeInEffect: () => {
+          const step = history.get(path)
+          const exit = step?.value as StoredExit | undefined
+          // A stored failure may be that of an earlier call with the same name, unless this is the first.
+          const isOwnStep = step !== undefined && (step !== earlierStep || id.endsWith("]0"))
+          return exit?._tag === "Success" || (!isOwnStep && !isTransaction && mayHaveStarted())
+        },
+        onInterrupt: () => {
+          if (wasCancelled || isTransaction) return
+          if (mayHaveStarted()) history.remove(unstartedOf(id))
+          else history.put(unstartedOf(id), { at: this.#run.now, value: true })
+        }
+      }
+    })
+  }
+
+  /** Follows the start of another execution, and the wait for its end. */
+  followExecution<A>(
+    { id, workflow }: Address,
+    mayHaveStarted: () => boolean,
+    hasSucceeded: (value: A) => boolean,
+    call: Effect.Effect<A>
+  ): Effect.Effect<A> {
+    const describe = (): OwedItem => ({ kind: "execution", name: workflow, id, keys: [] })
+    return this.#follow(call, hasSucceeded, () => ({ describe, mayBeInEffect: mayHaveStarted }))
+  }
+
+  /** Follows the wait for the result of a queue's element. `name` is that of its deferred. */
+  followElement(name: string, wait: Effect.Effect<unknown>): Effect.Effect<unknown> {
+    const describe = (): OwedItem => ({ kind: "element", name: fit(name), keys: [] })
+    const work = { describe, mayBeInEffect: () => true }
+    return this.#follow(wait, (exit) => Predicate.isTagged(exit, "Success"), () => work)
+  }
+
+  // --- internal ---
+
+  #follow<A>(call: Effect.Effect<A>, hasSucceeded: (value: A) => boolean, begin: () => Work): Effect.Effect<A> {
+    return Effect.withFiber((fiber) => {
+      const region = this.#regionOf(fiber)
+      if (region === undefined) return call
+      const work = begin()
+      this.#inProgress.add(work)
+      return Effect.onExit(call, (exit) => {
+        this.#inProgress.delete(work)
+        if (Exit.isSuccess(exit)) {
+          if (hasSucceeded(exit.value)) region.done.push(work)
+        } else if (Exit.hasInterrupts(exit) && !this.#run.loop.isDropped) {
+          work.onInterrupt?.()
+          this.#cut(work)
+        }
+        return Effect.void
+      })
+    })
+  }
+
+  /** Returns the innermost region in which a fiber runs. */
+  #regionOf(fiber: AnyFiber): Region | undefined {
+    const isRegion = (next: Continuation) => this.#regions.has(next) || String(next.payload) === REGISTRATION
+    const continuation = continuationsOf(fiber).findLast(isRegion)
+    const region = this.#regions.get(continuation ?? fiber) ?? (continuation && this.#open(fiber, continuation))
+    return region?.hasEnded === false ? region : undefined
+  }
+
+  #open(fiber: AnyFiber, continuation: Continuation): Region {
+    const region: Region = { done: [], hasEnded: false }
+    const open = getOrCreate(this.#openRegions, fiber, () => {
+      fiber.addObserver((exit) => this.#endRegions(fiber, exit))
+      return new Set()
+    })
+    open.add(region)
+    this.#regions.set(continuation, region)
+    onContinue(continuation, () => {
+      region.hasEnded = true
+      open.delete(region)
+      for (const work of region.done) this.#register(work.describe(), hasInterruption(fiber))
+    })
+    return region
+  }
+
+  /** A region that has ended with an error is the application's own decision, as when it rejects an answer. */
+  #endRegions(fiber: AnyFiber, exit: Exit.Exit<unknown, unknown>): void {
+    for (const region of this.#openRegions.get(fiber)!) {
+      region.hasEnded = true
+      if (Exit.hasInterrupts(exit) && !this.#run.loop.isDropped) { for (const work of region.done) this.#cut(work) }
+    }
+    this.#openRegions.delete(fiber)
+  }
+
+  #cut(work: Work): void {
+    if (!work.mayBeInEffect()) return
+    const { history, now } = this.#run
+    const item = work.describe()
+    // The run that has started the work knows its keys, and a replay does not.
+    if (history.get(cutOffOf(item)) === undefined) history.put(cutOffOf(item), { at: now, value: item })
+  }
+
+  /** The work has a compensation now. After an operator's retry, the execution's record has it too. */
+  #register(item: OwedItem, isUnused: boolean): void {
+    const { address, history, lease } = this.#run
+    const key = toItemKey(item)
+    if (isUnused) this.#unused.set(key, item)
+    else this.#unused.delete(key)
+    history.remove(cutOffOf(item))
+    if (lease?.state?.mayOwe !== true) return
+    history.stageUpdate((tx) => updateRecord(tx, address, (items) => items.filter((each) => toItemKey(each) !== key)))
+  }
+}
