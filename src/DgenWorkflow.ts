@@ -37,7 +37,7 @@ import * as Options from "./internal/base/options/options.ts"
 import { findUnknownOption } from "./internal/base/options/unknownOptions.ts"
 import { testClockCrypto } from "./internal/base/platform/webCrypto.ts"
 import { currentTraceContext } from "./internal/base/telemetry/traceContext.ts"
-import { ATTEMPT_RULES, genericModel } from "./internal/jobs/definition/model.ts"
+import { ATTEMPT_RULES, genericModel, MAX_LOST_RUNS } from "./internal/jobs/definition/model.ts"
 import * as JobLimits from "./internal/jobs/storage/limits.ts"
 import type { TransactionError } from "./internal/server/definition/errors/transactionError.ts"
 import { CurrentTenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
@@ -133,7 +133,7 @@ const RULES = {
   ),
   concurrency: Options.optional(Options.integer(1, 5_000), 200),
   maxCachedRuns: Options.optional(Options.integer(0, 1_000_000), 1_000),
-  maxLostRuns: Options.optional(Options.limit, 5),
+  maxLostRuns: MAX_LOST_RUNS,
   leaseTimeoutMillis: ATTEMPT_RULES.leaseTimeoutMillis,
   shutdownGraceMillis: Options.optional(Options.duration, 2_000)
 }

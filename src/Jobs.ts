@@ -146,6 +146,14 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    */
   readonly maxAttempts?: number | undefined
   /**
+   * Number of leases that may expire in a row before the job is dead. The default is 5, and `Infinity` sets no limit.
+   * It ends a job that crashes its process, or that blocks the event loop for longer than `leaseTimeout`.
+   *
+   * An attempt that has saved new data with `update` never makes the job dead, and begins the count again. Graceful
+   * shutdowns and outages of the store do not count.
+   */
+  readonly maxLostRuns?: number | undefined
+  /**
    * How long finished and dead jobs stay in the store. A single duration applies to finished jobs only. The defaults
    * are 7 days for finished jobs and 30 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
    * removes a finished job as it finishes.
@@ -633,8 +641,9 @@ export interface JobType<in out A> {
    * When the layer's scope closes, running handlers have `shutdownGrace` to complete. Their jobs are released after
    * that, or when they fail with the reason of their `stopSignal`.
    *
-   * A job whose lease keeps expiring may be crashing its process. Such jobs run in ever smaller groups, and finally
-   * alone, so that the others survive. With `maxAttempts: 1`, the first crash makes all jobs of the process dead.
+   * A job whose lease keeps expiring may be crashing its process, or blocking the event loop. Such jobs run in ever smaller
+   * groups, and finally alone, so that only the guilty one reaches `maxLostRuns`. With `maxAttempts: 1` or
+   * `maxLostRuns: 1`, the first crash can make all running jobs of the type dead.
    */
   layerWorker<E, R>(
     handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<FinalData<A> | void, E, R>,

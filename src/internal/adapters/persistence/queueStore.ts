@@ -166,7 +166,11 @@ const removeEndedJobs = Effect.fnUntraced(function*(
 export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
   const context = captureContext(yield* Effect.context<Tenant>())
-  const template = Model.make(TYPE_PREFIXES.queue, { data: Data, retention: { finished: Infinity, dead: Infinity } })
+  const template = Model.make(TYPE_PREFIXES.queue, {
+    data: Data,
+    maxLostRuns: Infinity,
+    retention: { finished: Infinity, dead: Infinity }
+  })
   const consumers = yield* RcMap.make({
     // A consumer outlives the taker that starts it, so it must not inherit that taker's services.
     lookup: ({ maxAttempts, name }: { readonly name: string; readonly maxAttempts: number }) =>

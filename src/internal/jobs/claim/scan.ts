@@ -46,7 +46,7 @@ import { Holds } from "../storage/readyKeys.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
 import { hasDeferredParentFailure, postponeUndecodable, recheckParents, start } from "../storage/stateMachine.ts"
 import { DeclinedJobs } from "./declinedJobs.ts"
-import { type PoisonIsolator, stageOf } from "./poisonIsolation.ts"
+import type { PoisonIsolator } from "./poisonIsolation.ts"
 import type { QueueEntry } from "./queueCursor.ts"
 import type { QueueVisit } from "./queueVisit.ts"
 import { type Choice, Selection } from "./selection.ts"
@@ -302,7 +302,7 @@ export class Scan {
       this.needsFreeHandler = true
       return "left"
     }
-    if (isolator && !isolator.admit(id, stageOf(model, row), this.#claimed.length)) {
+    if (isolator && !isolator.admit(id, row, this.#claimed.length)) {
       return this.#setAsideRefused(id, row) ? countUnclaimed("dequeued") : "left"
     }
     // Data is usually in the row. At the first job whose data is stored separately, fetch it for all chosen jobs at

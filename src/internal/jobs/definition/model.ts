@@ -86,6 +86,8 @@ export interface JobTypeModel {
   readonly leaseTimeoutMillis: number
   readonly retry: Schedule.Schedule<unknown, unknown>
   readonly maxAttempts: number
+  /** The number of lease expiries in a row, without progress, after which a job is dead or a workflow stops. */
+  readonly maxLostRuns: number
   /** Retention of finished jobs, in milliseconds. `Infinity` retains them until they are removed. */
   readonly retentionMillis: number
   /** Retention of dead jobs, in milliseconds. */
@@ -105,8 +107,6 @@ export interface JobTypeModel {
   readonly rateLimitPerConcurrencyKey: Rate | undefined
   /** Whether a job that has been claimed before continues its work, instead of starting again. Set for workflows. */
   readonly isResumable?: boolean | undefined
-  /** The number of lease expiries in a row after which the handler gives a job up. Set for workflows. */
-  readonly maxExpiredLeases?: number | undefined
   /**
    * A hook that runs in the transaction in which a job is finished, marked dead, or removed before it ended. `data` is
    * the job's encoded data.
@@ -145,6 +145,7 @@ export interface JobTypeOptions {
   readonly leaseTimeout?: Duration.Input | undefined
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   readonly maxAttempts?: number | undefined
+  readonly maxLostRuns?: number | undefined
   readonly retention?: Retention | undefined
   readonly undecodableGrace?: Duration.Input | undefined
   readonly maxRunning?: number | undefined
@@ -217,11 +218,15 @@ export const ATTEMPT_RULES = {
   maxAttempts: Options.optional(Options.limit, Infinity)
 }
 
+/** By default, a job that loses every lease has one run alone, which shows that it is at fault (`TOLERATED_EXPIRIES`). */
+export const MAX_LOST_RUNS = Options.optional(Options.limit, 5)
+
 const Millis = Options.MillisBetween(0)
 
 const RULES = {
   data: Options.rule(Schema.declare(Schema.isSchema), "a schema"),
   ...ATTEMPT_RULES,
+  maxLostRuns: MAX_LOST_RUNS,
   retention: Options.optional(Options.rule(
     Schema.Union([
       Millis,
@@ -308,7 +313,7 @@ let genericTemplate: JobTypeModel | undefined
 
 /** Returns a model with default options and an unknown schema, for code that does not have the type's definition. */
 export const genericModel = (type: Tuple.Element): JobTypeModel => {
-  genericTemplate ??= make("", { data: Schema.Unknown })
+  genericTemplate ??= make("", { data: Schema.Unknown, maxLostRuns: Infinity })
   return { ...genericTemplate, type }
 }
 

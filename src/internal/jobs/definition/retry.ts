@@ -42,6 +42,9 @@ const MAX_WAIT_MILLIS = 2_000
  */
 export const TOLERATED_EXPIRIES = 4
 
+/** Ends the error of a job or a workflow that has reached `maxLostRuns`. */
+export const LOST_RUN_CAUSES = "may crash its process, or block the event loop for longer than leaseTimeout"
+
 /** The fields of a job's row on which its retries depend. `attempts` includes the attempt that has failed. */
 interface Attempts {
   readonly attempts: number
@@ -151,8 +154,11 @@ export const nextRetry = (
   })
 }
 
+type RunCounts = { readonly attempts: number; readonly expiredLeases: number }
+
+/** Returns how many more attempts a pending job gets if each of them loses its lease without progress. */
+export const countRunsLeft = ({ maxAttempts, maxLostRuns }: JobTypeModel, row: RunCounts): number =>
+  Math.min(maxAttempts - row.attempts, maxLostRuns - row.expiredLeases)
+
 /** Returns whether a pending job would not be retried if it lost the lease of its next attempt. */
-export const isLastAttempt = (
-  { maxAttempts, maxExpiredLeases = Infinity }: JobTypeModel,
-  row: { readonly attempts: number; readonly expiredLeases: number }
-): boolean => row.attempts + 1 >= maxAttempts || row.expiredLeases + 1 >= maxExpiredLeases
+export const isLastAttempt = (model: JobTypeModel, row: RunCounts): boolean => countRunsLeft(model, row) <= 1

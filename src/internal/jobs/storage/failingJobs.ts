@@ -42,17 +42,40 @@ const decodeFailedData = (bytes: Uint8Array | undefined) => {
   return isFailedData(stored) ? stored : []
 }
 
+/** Hashes the stored bytes. A hash of the decoded data would let a reader of the store guess an encrypted field. */
+const hashData = ({ keys, tx }: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<number> =>
+  Effect.map(readData(tx, keys, id, row), ({ data }) => Bytes.hash(Bytes.toLatin1(data)))
+
+/** Returns whether a job has data that none of its failed attempts has left. Without any, that is unknown, and false. */
+export const hasNewData = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<boolean> =>
+  row.failedData === undefined
+    ? Effect.succeed(false)
+    : Effect.map(hashData(jobScope, id, row), (hash) => decodeFailedData(row.failedData).every(([old]) => old !== hash))
+
+/**
+ * Returns the `failedData` of a running job whose data is about to be replaced. If the loss of this lease would make
+ * the job dead, and no failure has left data to compare with, it remembers the present data for `hasNewData`.
+ */
+export const rememberReplacedData = (
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow
+): Effect.Effect<Uint8Array | undefined> =>
+  row.failedData !== undefined || row.expiredLeases + 1 < jobScope.model.maxLostRuns
+    ? Effect.succeed(row.failedData)
+    : Effect.map(hashData(jobScope, id, row), (hash) => packValue([[hash, jobScope.tx.timeMillis]]))
+
 /** Records a failed attempt of a job that will run again, and returns the job's new `failedData`. */
 export const recordFailedData = Effect.fnUntraced(function*(
-  { keys, model, tx }: JobScope,
+  jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
   error: string
 ) {
+  const { keys, model, tx } = jobScope
   // The job of a workflow (`isResumable`) keeps its progress in the execution's history, and its data never changes.
   if (model.isResumable) return undefined
-  // This hashes the stored bytes. A hash of the decoded data would let a reader of the store guess an encrypted field.
-  const hash = Bytes.hash(Bytes.toLatin1((yield* readData(tx, keys, id, row)).data))
+  const hash = yield* hashData(jobScope, id, row)
   const earlier = decodeFailedData(row.failedData)
   const sinceMillis = earlier.find(([other]) => other === hash)?.[1] ?? tx.timeMillis
   if (tx.timeMillis - sinceMillis >= FAILING_AFTER_MILLIS) {

@@ -117,7 +117,7 @@ export interface StoredJobRow {
   readonly undecodableSince: number | undefined
   /**
    * Number of the job's most recent attempts that ended in a lease expiry, counted back to the last attempt that did
-   * not.
+   * not, or to the job's last progress.
    */
   readonly expiredLeases: number
   /**

@@ -33,7 +33,7 @@ import type { ContinuationTarget } from "../definition/continuation.ts"
 import type { Lane } from "../definition/lanes.ts"
 import type { State } from "../definition/layout.ts"
 import { DATA_LIMIT_BYTES, decodeData, type JobScope, MAX_TIME_MILLIS } from "../definition/model.ts"
-import { nextRetry, TOLERATED_EXPIRIES } from "../definition/retry.ts"
+import { LOST_RUN_CAUSES, nextRetry, TOLERATED_EXPIRIES } from "../definition/retry.ts"
 import { prepareHints } from "./cancelHints.ts"
 import { currentOrder } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -45,7 +45,7 @@ import {
   propagateOutcome,
   relinkParents
 } from "./dependents.ts"
-import { recordFailedData } from "./failingJobs.ts"
+import { hasNewData, recordFailedData, rememberReplacedData } from "./failingJobs.ts"
 import { reportFailure } from "./failureEvents.ts"
 import { load, writeJob, writeJobAndResumeKey } from "./indexes.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
@@ -154,13 +154,18 @@ const withUnknownFields = (jobScope: JobScope, id: Tuple.Element, row: StoredJob
 }
 
 /** Replaces the data of the current run, which counts as progress. */
-export const replaceData = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, data: Uint8Array) =>
-  Effect.zipWith(withUnknownFields(jobScope, id, row, data), readNextData(jobScope, id, row), (merged, next) => {
-    const progressAt = jobScope.tx.timeMillis
-    const after: StoredJobRow = { ...row, revision: row.revision + 1, progressAt, body: makeBody(merged, next) }
-    writeJob(jobScope, id, row, after)
-    return after
-  })
+export const replaceData = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  data: Uint8Array
+): Effect.fn.Return<StoredJobRow> {
+  const body = makeBody(yield* withUnknownFields(jobScope, id, row, data), yield* readNextData(jobScope, id, row))
+  const failedData = yield* rememberReplacedData(jobScope, id, row)
+  const after = { ...row, revision: row.revision + 1, progressAt: jobScope.tx.timeMillis, failedData, body }
+  writeJob(jobScope, id, row, after)
+  return after
+})
 
 /** Returns the pending row for the next run of a job that was resubmitted while it was running. */
 const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, data?: Uint8Array) =>
@@ -423,23 +428,28 @@ export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
 
 /**
  * Revokes an expired lease and fails the attempt. The next attempt has no delay. The job is dead if it has reached
- * `maxAttempts`, or if its retry schedule has ended and more than `TOLERATED_EXPIRIES` of its leases have expired in a
- * row.
+ * `maxAttempts` or `maxLostRuns`, or if its retry schedule has ended and more than `TOLERATED_EXPIRIES` of its leases
+ * have expired in a row. An attempt that has saved new data begins that count again.
  */
-export const expire = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) {
+export const expire = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, stored: StoredJobRow) {
   const { keys, model, tx } = jobScope
+  const hasProgressed = yield* hasNewData(jobScope, id, stored)
+  const row = hasProgressed ? { ...stored, expiredLeases: 0 } : stored
+  const lostRuns = row.expiredLeases + 1
   const cause = new Error(`job ${formatElement(id)}: the lease expired`)
   const retry = yield* nextRetry(model, row, tx.timeMillis, cause)
   deferredWrites(tx).notify(keys.revokedWatchKey)
+  // At `maxLostRuns`, a workflow (`isResumable`) is stopped by its next worker, so that an operator can resume it.
+  const isLost = lostRuns >= model.maxLostRuns && !hasProgressed && !model.isResumable
   const hasAttemptsLeft = row.attempts < model.maxAttempts
-  const hasExpiredTooOften = hasAttemptsLeft && retry === undefined && row.expiredLeases >= TOLERATED_EXPIRIES
+  const isRefused = hasAttemptsLeft && retry === undefined && lostRuns > TOLERATED_EXPIRIES
   const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})` +
-    (hasExpiredTooOften
-      ? `. That makes ${row.expiredLeases + 1} expiries in a row, and the retry schedule has ended`
-      : "")
+    (isLost || isRefused ? `. That makes ${lostRuns} expiries in a row` : "") +
+    (isRefused ? ", and the retry schedule has ended" : "") +
+    (isLost ? `. The job has reached maxLostRuns without progress. Its handler ${LOST_RUN_CAUSES}` : "")
   yield* failAttempt(jobScope, id, row, {
     error,
-    retryAt: hasAttemptsLeft && !hasExpiredTooOften ? row.scheduledAt : undefined,
+    retryAt: hasAttemptsLeft && !isLost && !isRefused ? row.scheduledAt : undefined,
     failures: retry?.failures ?? row.failures,
     isLeaseExpired: true
   })

@@ -27,6 +27,7 @@
  *    all left the worker is _spent_, and waits to be deleted.
  */
 import * as Arr from "effect/Array"
+import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
@@ -41,7 +42,7 @@ import {
   retryUntilSuccess
 } from "../../base/runtime/backgroundLoop.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
-import { monotonicTimeMillis } from "../../base/time/clock.ts"
+import { monotonicTimeMillis, preciseMonotonicMillis } from "../../base/time/clock.ts"
 import { transact, transactReportingFailures } from "../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import type { ClaimedJob } from "../claim/scan.ts"
@@ -55,6 +56,7 @@ import { MAX_INLINE_BYTES, type StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { checkLeases, type HeldRecord, keysOfRecord, recordKeyOf, renewRecord } from "./heldRecords.ts"
 import { warnOfSlowJobs } from "./slowJobs.ts"
+import { StallDetector } from "./stallDetector.ts"
 
 /** Number of heartbeats per lease timeout. A lease expires only if its heartbeat is two intervals late. */
 const HEARTBEATS_PER_TIMEOUT = 3
@@ -149,8 +151,9 @@ export const makeLeasedJob = (
   onDone
 })
 
-/** The worker's callbacks. */
+/** The worker's clock and callbacks. */
 export interface LeaseCallbacks {
+  readonly clock: Clock.Clock
   /** Interrupts the handler of a job whose lease is lost. It is never called after the handler has ended. */
   readonly onLost: (leased: LeasedJob, reason: LeaseLoss) => void
   /** Stops the handler of a cancelled job. Each check of the leases calls it again, until the handler has ended. */
@@ -198,6 +201,7 @@ export class LeaseManager {
   readonly #runtime: JobTypeRuntime
   readonly #model: JobTypeModel
   readonly #callbacks: LeaseCallbacks
+  readonly #stalls: StallDetector
   #jobs = new Set<LeasedJob>()
   /** The lease records of those jobs, and the shared ones that have no job left but are still stored. */
   #records = new Map<string, Record>()
@@ -224,6 +228,7 @@ export class LeaseManager {
     this.#runtime = runtime
     this.#model = model
     this.#callbacks = callbacks
+    this.#stalls = new StallDetector(model.type)
     this.#timeoutMillis = model.leaseTimeoutMillis
   }
 
@@ -253,6 +258,7 @@ export class LeaseManager {
     record.jobIds.push(leased.job.id)
     record.jobs.add(leased)
     this.#jobs.add(leased)
+    if (this.#jobs.size === 1) this.#observeStall()
     // The handler can stall the process before the expiry loop has seen its job.
     const checkAtMillis = leased.claimedAtMillis + this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT
     if (this.#expiryCheckAtMillis === Infinity) this.#expiryCheckAtMillis = checkAtMillis
@@ -271,6 +277,7 @@ export class LeaseManager {
       if (!hasOwnLease(leased.token)) this.#spent.add(record)
     }
     if (this.#jobs.size > 0) return
+    this.#observeStall()
     this.#isStoreFailing = false
     this.#expiryCheckAtMillis = Infinity
     this.#hasUsedGrace = false
@@ -331,7 +338,7 @@ export class LeaseManager {
     return backgroundLoop(this.retryOptions("scheduling heartbeats"), Effect.andThen(this.#busy.await, step))
   }
 
-  /** The loop that reports expired leases. It runs independently of any heartbeat in progress. */
+  /** The loop that reports expired leases and stalls. It runs independently of any heartbeat in progress. */
   get expiryLoop(): Effect.Effect<never> {
     const step = Effect.flatMap(monotonicTimeMillis, (now) => {
       const intervalMillis = this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT
@@ -351,7 +358,9 @@ export class LeaseManager {
       if (this.size > 0) this.#expiryCheckAtMillis = now + waitMillis
       return this.#wait(this.#expiryTimer, waitMillis)
     })
-    return backgroundLoop(this.retryOptions("expiring leases"), Effect.andThen(this.#busy.await, step))
+    const reportStall = Effect.andThen(Effect.sync(() => this.#observeStall()), this.#stalls.report)
+    const iteration = this.#busy.await.pipe(Effect.andThen(step), Effect.andThen(reportStall))
+    return backgroundLoop(this.retryOptions("expiring leases"), iteration)
   }
 
   /** The loop that checks all leases whenever any process signals that it has revoked a lease or cancelled a job. */
@@ -368,6 +377,10 @@ export class LeaseManager {
   }
 
   // --- internal ---
+
+  #observeStall(): void {
+    this.#stalls.observe(preciseMonotonicMillis(this.#callbacks.clock), this.size > 0, this.#timeoutMillis)
+  }
 
   /** Returns the expiry time of a lease that was last renewed at the given time. */
   #expiresAt(heartbeatAtMillis: number): number {

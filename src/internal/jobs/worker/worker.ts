@@ -79,7 +79,7 @@ export class Worker<E> {
       onDone: (leased, outcome) => this.#onHandlerDone(leased, outcome),
       wake
     })
-    this.#isolator = new PoisonIsolator(runtime.tenant, model.type, {
+    this.#isolator = new PoisonIsolator(runtime.tenant, model, {
       slots: capacity.jobs,
       usedSlots: () => this.#usedSlots,
       leaseTimeoutMillis: () => this.#leases.timeoutMillis,

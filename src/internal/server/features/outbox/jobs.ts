@@ -80,6 +80,7 @@ const makeActionJobModel = (definition: Definition, action: Action): Jobs.JobTyp
   ...Jobs.make(actionJobType(definition.name, action.tag), {
     ...Struct.omit(action.durable!, ["success", "onEnd"]),
     data: Schema.Unknown,
+    maxLostRuns: Infinity,
     retention: RETENTION
   }),
   codec: dataCodec(definition, action),
