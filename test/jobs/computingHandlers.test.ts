@@ -1,6 +1,6 @@
 /** Tests that handlers which compute for longer than a lease timeout in total keep their leases. */
 import { assert, it } from "@effect/vitest"
-import { Array, Clock, Duration, Effect, Fiber, Layer, Metric, Schema, type Scope } from "effect"
+import { Array, Clock, Duration, Effect, Fiber, Layer, Logger, Metric, Queue, Schema, type Scope } from "effect"
 import { DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { addEventLoop } from "../../src/internal/base/scheduling/scheduler.ts"
 import { makeClock } from "../../src/internal/base/time/clock.ts"
@@ -115,6 +115,44 @@ it.live("jobs that each block a lone worker for longer than a lease timeout run 
     )
     assert.deepStrictEqual(started, NUMBERS)
   })))
+
+const STALLS: Record<string, (block: Effect.Effect<void>) => Effect.Effect<void>> = {
+  "that is its whole handler": (block) => block,
+  "at its handler's start": (block) => Effect.andThen(block, Effect.sleep("1 minute")),
+  "at its handler's end": (block) => Effect.delay(block, 4_000)
+}
+
+for (const [place, makeHandler] of Object.entries(STALLS)) {
+  it.live(`a worker logs a stall ${place} at once, if it lasts for a lease timeout`, () =>
+    withVirtualTime(Effect.gen(function*() {
+      const { clock, compute } = makeProcess(yield* Clock.Clock)
+      const logs: Array<string> = []
+      const blocked = yield* Queue.unbounded<void>()
+      const worker = Work.layerWorker(({ data: millis }) =>
+        makeHandler(Effect.sync(() => {
+          for (let spent = 0; spent < millis; spent += 200) compute()
+          Queue.offerUnsafe(blocked, undefined)
+        })), { concurrency: 2, shutdownGrace: 0 })
+      const stall = (millis: number) =>
+        Effect.all([Tenant.transact(Work.add(millis, millis)), Queue.take(blocked), Effect.sleep(10)])
+      const countLogsAfter = <E, R>(effect: Effect.Effect<unknown, E, R>) => Effect.map(effect, () => logs.length)
+      const counts = yield* Effect.all([
+        countLogsAfter(Effect.all([openLayer(worker), stall(3_000), Effect.sleep("70 seconds")])),
+        // Nothing is at stake while the worker has no jobs.
+        countLogsAfter(Effect.andThen(Effect.replicateEffect(Effect.sync(compute), 50), Effect.sleep(10))),
+        countLogsAfter(stall(40_000))
+      ]).pipe(
+        Effect.scoped,
+        Effect.provide(Layer.provide(Tenant.layer(["computing"]), MemoryBackend.layer)),
+        Effect.provide(
+          Logger.layer([Logger.make(({ message }) => /event loop/.test(String(message)) && logs.push(String(message)))])
+        ),
+        Effect.provideService(Clock.Clock, clock)
+      )
+      assert.deepStrictEqual(counts, [0, 0, 1])
+      assert.match(logs[0]!, /"work".* 4[0-2]\d{3} ms.*leaseTimeout is 6000 ms.*thread/)
+    })))
+}
 
 it.live("the delay gauge includes the handlers that wait for the CPU", () =>
   withVirtualTime(Effect.gen(function*() {

@@ -138,6 +138,20 @@ jobsSuite("results", ({ timed }) => {
   )
 
   timed(
+    "a resubmit that follows a cancel runs, although the cancelled run's final data is rejected",
+    0,
+    Effect.gen(function*() {
+      const Work = Jobs.make("work", { data: Schema.Int, retry })
+      const results = [1.5, 2]
+      const handler = () => Effect.as(Effect.sleep("1 second"), [Result.succeed(Jobs.finalData(results.shift()!))])
+      yield* openLayer(Work.layerBatchWorker(() => Effect.uninterruptible(handler()), { maxWait: 0 }))
+      yield* Effect.all([transact(Work.add(1, 0)), pass(500), transact(Work.cancel(1)), transact(Work.resubmit(1))])
+      yield* pass("5 seconds")
+      assert.deepStrictEqual(yield* transact(Effect.all([Work.getState(1), Work.getData(1)])), ["finished", 2])
+    })
+  )
+
+  timed(
     "the dependents of a job whose final data is rejected do not run",
     0,
     Effect.gen(function*() {

@@ -350,8 +350,11 @@ export const rejectResult = (
   id: Tuple.Element,
   row: StoredJobRow,
   error: string
-): Effect.Effect<State> =>
-  failAttempt(jobScope, id, isSuperseded(row) ? row : { ...row, resubmit: undefined }, { error, retryAt: undefined })
+): Effect.Effect<State> => {
+  // A resubmit that has followed a cancel asks for a run that never needed this one's result.
+  const keepsNextRun = isSuperseded(row) || row.cancel !== undefined
+  return failAttempt(jobScope, id, keepsNextRun ? row : { ...row, resubmit: undefined }, { error, retryAt: undefined })
+}
 
 /**
  * Makes the reads that a failed attempt would make, in a trial transaction that only finds out what to prefetch. The
