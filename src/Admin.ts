@@ -397,6 +397,12 @@ export const servers: {
     tuid: Tuple.Tuple,
     id: string
   ) => Effect.Effect<void, LookupError, Transaction>
+
+  /**
+   * Resets the count of the casts that a definition's servers have dropped because of a used idempotency key, and
+   * returns that count. This ends the problem `droppedCasts`. Fails with `NameNotFound` if the definition is unknown.
+   */
+  readonly clearDroppedCasts: (definition: string) => Effect.Effect<number, LookupError, Transaction>
 } = {
   ...toFunctions(serverOperations),
   listAll: toStream(serverOperations.list),

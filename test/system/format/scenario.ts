@@ -7,6 +7,7 @@ import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workfl
 import { ElementSchema } from "../../../src/internal/base/encoding/tuple/schema.ts"
 import { CancelCounts, CancelledJobs } from "../../../src/internal/jobs/storage/cancelHints.ts"
 import { FailingJobs } from "../../../src/internal/jobs/storage/failingJobs.ts"
+import { countDroppedCast } from "../../../src/internal/server/storage/idempotency/droppedCasts.ts"
 import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { newerState } from "../../support/newerVersion.ts"
@@ -201,7 +202,11 @@ const jobs = Effect.gen(function*() {
       CancelCounts.in(tx.prefix, ["cancels"]).add(tx, ["entries"], 1)
     })
   )
-  yield* transact(Effect.all([Emails.fail(yield* accept(Emails), "refused"), markAsFailing, leaveCancelHints]))
+  // A real dropped cast would change the rows of its server too.
+  const dropCast = withAttempt((tx) => Effect.sync(() => countDroppedCast(tx, "Order", "Add")))
+  yield* transact(
+    Effect.all([Emails.fail(yield* accept(Emails), "refused"), dropCast, markAsFailing, leaveCancelHints])
+  )
   yield* transact(Emails.add("running", "hello"))
   yield* accept(Emails)
   yield* transact(Emails.resubmit("running", { data: "again" }))

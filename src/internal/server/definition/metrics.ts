@@ -72,6 +72,10 @@ const METRICS = {
   purged: Metrics.counter("effect_dgen_purged_total", "Servers that were purged"),
   keysAdded: Metrics.counter("effect_dgen_idempotency_keys_added_total", "New keys that were stored"),
   keysRemoved: Metrics.counter("effect_dgen_idempotency_keys_removed_total", "Expired keys that were deleted"),
+  droppedCasts: Metrics.counter(
+    "effect_dgen_dropped_casts_total",
+    "Casts that were dropped, because their idempotency key was already used for a different message"
+  ),
   subscriptionLoads: Metrics.counter("effect_dgen_subscription_loads_total", "States that were loaded for subscribers"),
   subscriptions: Metrics.gauge("effect_dgen_subscriptions", "Open subscriptions to the states of servers"),
   consumersEnded: Metrics.counter(

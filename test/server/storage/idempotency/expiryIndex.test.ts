@@ -1,14 +1,14 @@
 /** Tests the expiry index of a definition: stale entries, and its sweeps and purges beside other commits. */
 import { assert } from "@effect/vitest"
-import { Array, Effect } from "effect"
-import { type Backend, Tuple } from "effect-dgen"
+import { Array, Effect, Schedule } from "effect"
+import { Admin, type Backend, Tuple } from "effect-dgen"
 import { Expiries } from "../../../../src/internal/server/storage/alarmIndex.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { controlledProcess, keyOfWrite, overtake } from "../../../support/commits.ts"
 import { inTable, mustMatch } from "../../../support/matchers.ts"
 import { assertConsistent, race } from "../../../support/races.ts"
 import { inTenant, interceptedTenant, overwrite, rowsUnder } from "../../support.ts"
-import { HostedCheckout, keyRows, kinds, tuid } from "./support.ts"
+import { HostedCheckout, keyRows, kinds, poison, tuid } from "./support.ts"
 
 const test = (title: string, body: Parameters<typeof race>[1]) => race(title, body, "240 minutes")
 
@@ -29,6 +29,46 @@ for (const [kind, { client, hosted, kill, run }] of Object.entries(kinds)) {
     assert.strictEqual(yield* pay("new"), "new 1")
     yield* Effect.sleep("2 minutes")
     assert.deepStrictEqual(yield* keyRows, NO_ROWS)
+  })
+}
+
+for (const [kind, { client, run }] of Object.entries(kinds)) {
+  const note = (idempotencyKey: string) => ["Note", { item: idempotencyKey, times: 1 }, { idempotencyKey }] as const
+  const done = Effect.flatMap(client, (server) => Effect.map(server.state, (state) => state?.done))
+
+  /** Handles the keys "a" and "b". A repetition of "a" stays queued behind a crashing call, for several retentions. */
+  const blockQueue = Effect.gen(function*() {
+    poison.isFixed = false
+    yield* Effect.addFinalizer(() => Effect.sync(() => poison.isFixed = false))
+    const server = yield* client
+    yield* server.castAll([note("a"), note("b")])
+    yield* Effect.ignore(server.call("Pay", { item: "die" }, { timeout: 1 }))
+    yield* server.cast(...note("a"))
+    yield* run({ deadLetterThreshold: Infinity, restart: Schedule.spaced("5 minutes") })
+    yield* Effect.sleep("130 minutes")
+    assert.deepStrictEqual(yield* done, ["a 1", "b 1"])
+    return server
+  })
+
+  test(`a repetition is dropped although it has waited in the queue of a ${kind} server beyond the retention`, function*() {
+    yield* blockQueue
+    yield* assertConsistent
+    const { items } = yield* Admin.tenants.problems()
+    assert.notInclude(items.map(({ _tag }) => _tag), "overdueRemoval")
+    poison.isFixed = true
+    yield* Effect.sleep("70 minutes")
+    assert.deepStrictEqual(yield* done, ["a 1", "b 1", "die"])
+    assert.deepStrictEqual(yield* keyRows, NO_ROWS)
+  })
+
+  test(`a key is free after its retention, although the blocked queue of a ${kind} server keeps its record`, function*() {
+    const server = yield* blockQueue
+    assert.deepStrictEqual(yield* server.result("b"), { _tag: "Unknown" })
+    yield* server.cast(...note("b"))
+    poison.isFixed = true
+    yield* Effect.sleep("10 minutes")
+    assert.deepStrictEqual(yield* done, ["a 1", "b 1", "die", "b 1"])
+    yield* assertConsistent
   })
 }
 

@@ -4,7 +4,7 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Fiber, Scope } from "effect"
-import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, type DgenServer, Tenant } from "effect-dgen"
 import { failWithDefect } from "../../../support/defects.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { failureOf, inTenant, makeTests, otherTenantLayer, until } from "../../support.ts"
@@ -113,6 +113,36 @@ storeSuite((name, backend) => {
             yield* until(checkout.queueLength, (length) => length === 0)
             assert.strictEqual(yield* checkout.call("Pay", pay, { idempotencyKey: key }), "pay 1")
             assert.deepStrictEqual(yield* done, ["pay", "b 1"])
+          })
+        )
+        test(
+          "a cast whose idempotency key belongs to another message is counted as a problem, and cannot be requeued",
+          Effect.gen(function*() {
+            const definition = hosted ? "HostedCheckout" : "Checkout"
+            const checkout = yield* client
+            const note = (item: string) => checkout.cast("Note", { item, times: 1 }, { idempotencyKey: key })
+            const problems = Effect.map(
+              Effect.andThen(until(checkout.queueLength, (length) => length === 0), Admin.tenants.problems()),
+              ({ items }) =>
+                items.map(({ _tag, description, subject }) => `${_tag}: ${JSON.stringify(subject)} ${description}`)
+            )
+            yield* Effect.all([note("paid"), note("paid"), start()])
+            // A call tells its sender.
+            yield* Effect.flip(checkout.call("Pay", pay, { idempotencyKey: key }))
+            assert.deepStrictEqual(yield* problems, [])
+
+            yield* Effect.all([note("shipped"), checkout.cast("Bare", undefined, { idempotencyKey: key })])
+            assert.match((yield* problems).join("\n"), /^droppedCasts: .* 2 casts .*"Bare", "Note"\.$/)
+            assert.include((yield* problems)[0], JSON.stringify({ _tag: "Definition", definition }))
+            assert.deepStrictEqual(yield* done, ["paid 1"])
+            assert.strictEqual(yield* Tenant.transact(DgenQueue.deadLetterCount(queue)), 0)
+            assert.strictEqual(yield* Tenant.transact(Admin.servers.clearDroppedCasts(definition)), 2)
+            assert.deepStrictEqual(yield* problems, [])
+
+            // The key outlives its server, and the dropped cast does not create the server again.
+            yield* Effect.andThen(checkout.call("End", pay), hosted ? Effect.void : start())
+            yield* note("late")
+            assert.match((yield* problems).join("\n"), /^droppedCasts: .* 1 cast /)
           })
         )
         test(

@@ -1,13 +1,17 @@
 /** Tests the retention of idempotency records on a test clock, and their cost in reads and writes. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Exit, Layer, Logger, Schema } from "effect"
-import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { Clock, Effect, Exit, Layer, Logger, Metric, Schema } from "effect"
+import { Admin, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { getServerMetrics } from "../../../../src/internal/server/definition/metrics.ts"
 import { Agendas } from "../../../../src/internal/server/storage/agenda/row.ts"
+import { DroppedCasts } from "../../../../src/internal/server/storage/idempotency/droppedCasts.ts"
 import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
 import { bytes } from "../../../support/driver.ts"
+import { itVirtual } from "../../../support/itVirtual.ts"
 import { inTable } from "../../../support/matchers.ts"
 import { assertConsistent } from "../../../support/races.ts"
-import { pass } from "../../../support/virtualTime.ts"
+import { jumpTo, pass } from "../../../support/virtualTime.ts"
 import { IDEMPOTENCY_TABLES, interceptedTenant, overwrite, serverKeys, until } from "../../support.ts"
 import { keyRows, kinds, tuid } from "./support.ts"
 
@@ -73,6 +77,33 @@ describe("idempotency retention", () => {
   }
 
   const checkout = Effect.andThen(kinds.started.run(), kinds.started.client)
+
+  itVirtual("a dropped cast is counted in a metric, and stops being a problem after a week", () =>
+    inMemory(
+      Effect.gen(function*() {
+        const dropCast = Effect.scoped(Effect.gen(function*() {
+          const server = yield* checkout
+          yield* server.castAll(
+            ["a", "b"].map((item) => ["Note", { item, times: 1 }, { idempotencyKey: "key" }] as const)
+          )
+          yield* server.call("Count")
+        }))
+        const problems = Effect.map(Admin.tenants.problems(), ({ items }) =>
+          items.filter(({ _tag }) => _tag === "droppedCasts"))
+        const counters = Tenant.transact(withAttempt((tx) =>
+          DroppedCasts.in(tx.prefix, ["Checkout"]).range(tx)
+        ))
+        const start = yield* Clock.currentTimeMillis
+        yield* dropCast
+        assert.strictEqual((yield* Metric.value(getServerMetrics("Checkout").droppedCasts)).count, 1)
+        yield* jumpTo(start + 167 * 3_600_000)
+        assert.lengthOf(yield* problems, 1)
+        yield* jumpTo(start + 169 * 3_600_000)
+        assert.lengthOf(yield* problems, 0)
+        yield* dropCast
+        assert.deepStrictEqual((yield* counters).map(({ value }) => value), [1])
+      }).pipe(Effect.provideService(Metric.MetricRegistry, new Map()))
+    ), "20000 minutes")
 
   it.effect("a long reply is deleted with its idempotency record", () =>
     inMemory(Effect.gen(function*() {

@@ -105,6 +105,8 @@ export interface IncomingMessage {
   /** The store key of the idempotency record, once it has been packed (`core/steps/deduplicate.ts`). */
   recordKey?: Uint8Array | undefined
   readonly expiresMillis?: number | undefined
+  /** When the message was sent, if it was queued. */
+  readonly sentMillis?: number | undefined
 }
 
 /** The placeholder caller for a call whose envelope names no caller. */
@@ -181,7 +183,8 @@ export const decodeIncoming = (
     trace: envelope.trace,
     timer: envelope.timer,
     key: envelope.key,
-    expiresMillis: envelope.expiresMillis
+    expiresMillis: envelope.expiresMillis,
+    sentMillis: envelope.millis
   })
 }
 

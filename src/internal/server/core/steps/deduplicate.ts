@@ -18,6 +18,7 @@ import { logWarning } from "../../../base/telemetry/logging.ts"
 import { isExpired } from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Metrics from "../../definition/metrics.ts"
+import { countDroppedCast } from "../../storage/idempotency/droppedCasts.ts"
 import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fingerprint.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
 import * as Replies from "../client/replyCodec.ts"
@@ -44,6 +45,14 @@ const recordKeyOf = ({ keys }: ServerInstance, message: Keyed): Uint8Array => {
   return message.recordKey
 }
 
+/** Nobody waits for a cast, so the operator must learn that it was dropped. */
+const reportDroppedCast = (server: ServerInstance, tx: Attempt, tag: string, key: string): Effect.Effect<void> => {
+  countDroppedCast(tx, server.definition.name, tag)
+  tx.onCommit.push(() => Metrics.record(server, server.metrics.droppedCasts, 1))
+  const reason = `its idempotency key ${JSON.stringify(key)} was already used for a different message`
+  return logWarning(`${server.name}: dropped "${tag}", because ${reason}`)
+}
+
 /** Looks up the idempotency key of a message before its handler runs, and opens the record if the message is new. */
 export const deduplicate = Effect.fnUntracedEager(function*(
   server: ServerInstance,
@@ -60,12 +69,9 @@ export const deduplicate = Effect.fnUntracedEager(function*(
   // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
   // message must be handled again, even if its caller already got a reply.
   if (record !== undefined && record._tag !== "Free" && record.messageId === id) return FRESH
-  if (record !== undefined && IdempotencyRecords.isLive(record, tx.timeMillis)) {
+  if (record !== undefined && IdempotencyRecords.isLive(record, tx.timeMillis, input.sentMillis)) {
     if (!isSameMessage(record.fingerprint, fingerprint)) {
-      if (message.kind !== "call") {
-        const reason = `its idempotency key ${JSON.stringify(key)} was already used for a different message`
-        yield* logWarning(`${server.name}: dropped "${message.tag}", because ${reason}`)
-      }
+      if (message.kind !== "call") yield* reportDroppedCast(server, tx, message.tag, key)
       return { _tag: "Duplicate", reply: Replies.keyReused(key) }
     }
     if (record._tag === "Open") return { _tag: "Duplicate", reply: Replies.inProgress }

@@ -59,7 +59,7 @@ export const dropIfExpired = Effect.fnUntraced(function*(
   const envelope = envelopeOf(item)
   if (envelope === undefined || !Envelopes.isExpired(envelope, tx.timeMillis)) return undefined
   const original = envelope.key === undefined ? undefined : yield* IdempotencyRecords.read(tx, keys, envelope.key)
-  if (original !== undefined && IdempotencyRecords.isLive(original, tx.timeMillis)) return undefined
+  if (original !== undefined && IdempotencyRecords.isLive(original, tx.timeMillis, envelope.millis)) return undefined
   Queue.take(tx, keys, [item])
   // A sender that resends the message's idempotency key must no longer find it queued.
   keys.onRemove(tx, item.message)

@@ -1,11 +1,11 @@
 /**
  * Deletes two kinds of rows that would otherwise accumulate in a definition's servers, without loading the servers:
  *
- * - idempotency records, after their retention;
+ * - idempotency records, after their retention, once no message that is older than their expiry is queued;
  * - waiting markers, which say that a caller awaits a reply. A caller that crashes leaves its marker behind.
  *
  * A background loop (a sweeper) finds them in the definition's expiry index, which is divided into shards, and ordered
- * by time. Each record has its own entry, so deleting it touches no other row of its server. All markers of a server
+ * by time. Each record has its own entry, so deleting it writes no other row of its server. All markers of a server
  * share one entry, its _expiry alarm_. A call whose reply is deferred sets that alarm. Other calls do not, because
  * handling them clears their markers. In case a marker stays anyway, a slow scan of the started servers sets the alarm.
  *
@@ -19,6 +19,7 @@
  * 3. A server with more expired markers than one transaction deletes goes behind the other entries that are due.
  */
 import * as Effect from "effect/Effect"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { MAX_CLEANUP_ITEMS } from "../../../base/scheduling/workClass.ts"
@@ -34,7 +35,7 @@ import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import { getServerMetrics } from "../../definition/metrics.ts"
 import type { Definition } from "../../definition/model.ts"
 import { dueMillisOf, Expiries, EXPIRY_ALARM, type ExpiryRow, readEachShard, readNextAlarms } from "../alarmIndex.ts"
-import { removeExpired } from "../idempotency/records.ts"
+import { type DueEntry, removeExpired } from "../idempotency/records.ts"
 import { ServerKeys } from "../layout.ts"
 import { ensureExpiryDueBy, openAgenda } from "./access.ts"
 import { nextMarkerExpiry, sweepMarkers } from "./markerExpiry.ts"
@@ -180,26 +181,26 @@ const sweep = Effect.fnUntraced(function*(
   limit: number
 ) {
   const { due, nextMillis } = yield* readDue(tx, getIndexKeys(tx.prefix, definition.name), shards, limit)
-  const removals: Array<Effect.Effect<boolean>> = []
+  const byServer = new Map<string, { readonly keys: ServerKeys; readonly entries: Array<DueEntry> }>()
   const withAlarm: Array<ServerKeys> = []
   for (const { key: entry, rawKey } of due) {
     tx.clear(rawKey)
     if (entry === undefined) continue
-    const [, expiryMillis, tuid, key] = entry
+    const [, removalMillis, tuid, key] = entry
     const keys = new ServerKeys(tx.prefix, tuid, definition)
     if (key === EXPIRY_ALARM) withAlarm.push(keys)
-    else removals.push(removeExpired(tx, keys, key, expiryMillis))
+    else getOrCreate(byServer, keys.prefixString, () => ({ keys, entries: [] })).entries.push({ key, removalMillis })
   }
   const markersPerServer = Math.floor(limit / withAlarm.length)
   const [removed, swept] = yield* allReads([
-    allReads(removals),
+    allReads([...byServer.values()].map(({ entries, keys }) => removeExpired(tx, keys, entries))),
     allReads(withAlarm.map((keys) => sweepServer(tx, keys, markersPerServer)))
   ])
   // A server's agenda holds its timers and alarms. One that is no longer used shrinks back to a single row. That step
   // gives up if another fiber writes meanwhile, so it follows the concurrent sweeps.
   for (const { agenda } of swept) yield* agenda.packIfUnused()
   return {
-    keyCount: removed.filter((isRemoved) => isRemoved).length,
+    keyCount: removed.reduce((sum, count) => sum + count, 0),
     dueMillis: Math.min(nextMillis, ...swept.map(({ dueMillis }) => dueMillis))
   }
 })

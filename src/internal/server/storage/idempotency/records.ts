@@ -13,15 +13,21 @@
  *    same key changes nothing.
  * 4. Callers that wait for a result watch the record's key. They are not registered or counted.
  * 5. A done or free record has one entry in its definition's expiry index, through which it is deleted
- *    (`agenda/expiry.ts`). An entry is *stale* if no record has its key and its expiry time. A kill leaves such entries,
+ *    (`agenda/expiry.ts`). An entry is *stale* if no record has its key and its removal time. A kill leaves such entries,
  *    because they lie outside the server's prefix.
  * 6. A stale entry deletes no record. Suppose that a server is killed, and that its successor gets the same key an hour
  *    later. The old entry is due an hour before the new record expires.
+ * 7. A message is a duplicate if it was sent before the record expired, however long it then waits in the queue. An
+ *    expired record therefore stays for as long as the queue has a message that is older than its expiry.
  */
 import * as Effect from "effect/Effect"
+import { clamp } from "effect/Number"
 import * as Result from "effect/Result"
 import { packValue, unpackValue } from "../../../base/encoding/codec.ts"
 import { isBytes } from "../../../base/platform/realms.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
+import * as Queue from "../../../queue/queue.ts"
 import { ServerSpace } from "../../../queue/spaces.ts"
 import * as Key from "../../../store/table/key.ts"
 import { isTime } from "../../../store/table/limits.ts"
@@ -53,6 +59,13 @@ const FREE_RETENTION_MILLIS = 10 * 60_000
  */
 const MAX_OPEN_RECORDS = 20_000
 
+/**
+ * The removal of a record is postponed by as long as it is overdue, within these bounds. The records of a server that
+ * is only a little behind thus go soon, and those of a blocked server are rarely written.
+ */
+const MIN_POSTPONEMENT_MILLIS = 10_000
+const MAX_POSTPONEMENT_MILLIS = 3_600_000
+
 /** The stored record of an idempotency key. */
 export type IdempotencyRecord = OpenRecord | FinishedRecord
 
@@ -69,7 +82,10 @@ interface OpenRecord {
 interface FinishedRecord extends Pick<OpenRecord, "fingerprint" | "messageId"> {
   readonly _tag: "Done" | "Free"
   readonly tag: string
+  /** The end of the retention. A message that is sent from this time on is not a duplicate. */
   readonly expiryMillis: number
+  /** The time of the record's entry in the expiry index. It is `expiryMillis`, unless the removal was postponed. */
+  readonly removalMillis: number
   /** The encoded reply, `"chunked"` if it is stored separately, or `undefined` for a cast. */
   readonly reply: Uint8Array | "chunked" | undefined
 }
@@ -79,8 +95,9 @@ const encode = (record: IdempotencyRecord): Uint8Array => {
   if (record._tag === "Open") {
     return packValue([FORMAT, OPEN, fingerprint, messageId, ...record.isIndexed ? [true] : []])
   }
-  const { _tag, expiryMillis, reply = null, tag } = record
-  return packValue([FORMAT, _tag === "Done" ? DONE : FREE, fingerprint, expiryMillis, tag, reply, messageId])
+  const { _tag, expiryMillis, removalMillis, reply = null, tag } = record
+  const fields = [FORMAT, _tag === "Done" ? DONE : FREE, fingerprint, removalMillis, tag, reply, messageId]
+  return packValue(expiryMillis === removalMillis ? fields : [...fields, expiryMillis])
 }
 
 /** Decodes a record. A damaged record is treated as absent. */
@@ -94,12 +111,14 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
       : undefined
   }
   if (kind !== DONE && kind !== FREE) return undefined
-  const [expiryMillis, tag, reply, messageId] = fields
-  if (!isTime(expiryMillis) || typeof tag !== "string" || typeof messageId !== "string") return undefined
+  const [removalMillis, tag, reply, messageId, expiryMillis = removalMillis] = fields
+  if (!isTime(removalMillis) || !isTime(expiryMillis)) return undefined
+  if (typeof tag !== "string" || typeof messageId !== "string") return undefined
   return {
     _tag: kind === DONE ? "Done" : "Free",
     fingerprint,
     expiryMillis,
+    removalMillis,
     tag,
     reply: isBytes(reply) || reply === "chunked" ? reply : undefined,
     messageId
@@ -129,9 +148,13 @@ export const OpenRecords = Table.make(ServerSpace, "idemOpen", {
 
 export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Records.of(keys).pack([key])
 
-/** Returns whether a record makes another message with its key a duplicate. */
-export const isLive = (record: IdempotencyRecord, nowMillis: number): boolean =>
-  record._tag === "Open" || (record._tag === "Done" && record.expiryMillis > nowMillis)
+/**
+ * Returns whether a record makes another message with its key a duplicate. `sentMillis` is the time in the envelope of
+ * a queued message, which is 0 if it is damaged.
+ */
+export const isLive = (record: IdempotencyRecord, nowMillis: number, sentMillis?: number): boolean =>
+  record._tag === "Open" ||
+  (record._tag === "Done" && record.expiryMillis > Math.min(sentMillis || Infinity, nowMillis))
 
 /** Reads the record of an idempotency key, with a read conflict, so that only one of two duplicates commits. */
 export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>
@@ -173,8 +196,8 @@ export const open = (
 }
 
 /** Deletes the expiry index entry and the reply chunks of a done or free record. */
-const clearExpiryAndChunks = (tx: Attempt, keys: ServerKeys, key: string, { expiryMillis, reply }: FinishedRecord) => {
-  tx.clear(expiryKey(keys.ref, expiryMillis, key))
+const clearExpiryAndChunks = (tx: Attempt, keys: ServerKeys, key: string, { removalMillis, reply }: FinishedRecord) => {
+  tx.clear(expiryKey(keys.ref, removalMillis, key))
   if (reply === "chunked") LongReplies.of(keys).clear(tx, [key])
 }
 
@@ -222,7 +245,11 @@ const finish = (
     const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
     const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
     const { fingerprint } = record
-    tx.set(storeKey, encode({ _tag, fingerprint, expiryMillis, tag, reply: isChunked ? "chunked" : reply, messageId }))
+    const storedReply = isChunked ? "chunked" : reply
+    tx.set(
+      storeKey,
+      encode({ _tag, fingerprint, expiryMillis, removalMillis: expiryMillis, tag, reply: storedReply, messageId })
+    )
     signalKey(tx.keyspace, tx, storeKey)
     if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
     if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
@@ -247,22 +274,55 @@ export const freeOpen = Effect.fnUntraced(function*(
  * Reads the record of an entry in the expiry index, or `undefined` if the entry is stale. The read conflict keeps a
  * record that is written meanwhile from being deleted, or from losing its entry.
  */
-export const readIndexed = (tx: Attempt, keys: ServerKeys, key: string, expiryMillis: number) =>
+export const readIndexed = (tx: Attempt, keys: ServerKeys, key: string, removalMillis: number) =>
   Effect.mapEager(
     Records.of(keys).get(tx, [key]),
-    (record) => record?._tag !== "Open" && record?.expiryMillis === expiryMillis ? record : undefined
+    (record) => record?._tag !== "Open" && record?.removalMillis === removalMillis ? record : undefined
   )
 
-/** Deletes the record of an entry that is due, unless the entry is stale. Returns whether it has. */
-export const removeExpired = (
-  tx: Attempt,
-  keys: ServerKeys,
-  key: string,
-  expiryMillis: number
-): Effect.Effect<boolean> =>
-  Effect.mapEager(readIndexed(tx, keys, key, expiryMillis), (record) => {
-    if (record === undefined) return false
-    Records.of(keys).clear(tx, [key])
-    if (record.reply === "chunked") LongReplies.of(keys).clear(tx, [key])
-    return true
-  })
+/** Returns when the first queued message was sent, or `Infinity`. A damaged one counts as older than any record. */
+const readOldestSent = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+  Effect.mapEager(
+    Queue.peekBatch(tx, keys, 1),
+    ({ items: [head] }) => head === undefined ? Infinity : Envelopes.tryDecode(head.message)?.millis ?? 0
+  )
+
+/** An entry of the expiry index that is due, and that the caller has cleared. */
+export interface DueEntry {
+  readonly key: string
+  readonly removalMillis: number
+}
+
+/**
+ * Deletes the records of a server's due entries, and returns their number. It skips stale entries, and postpones a
+ * record whose duplicate may still be queued (invariant 7).
+ */
+export const removeExpired = (tx: Attempt, keys: ServerKeys, entries: ReadonlyArray<DueEntry>): Effect.Effect<number> =>
+  Effect.mapEager(
+    allReads([
+      allReads(entries.map(({ key, removalMillis }) => readIndexed(tx, keys, key, removalMillis))),
+      readOldestSent(tx, keys)
+    ]),
+    ([records, oldestSentMillis]) => {
+      let removed = 0
+      for (const [index, record] of records.entries()) {
+        if (record === undefined) continue
+        const { key } = entries[index]!
+        if (record._tag === "Done" && oldestSentMillis < record.expiryMillis) {
+          postponeRemoval(tx, keys, key, record)
+          continue
+        }
+        Records.of(keys).clear(tx, [key])
+        if (record.reply === "chunked") LongReplies.of(keys).clear(tx, [key])
+        removed++
+      }
+      return removed
+    }
+  )
+
+const postponeRemoval = (tx: Attempt, keys: ServerKeys, key: string, record: FinishedRecord): void => {
+  const bounds = { minimum: MIN_POSTPONEMENT_MILLIS, maximum: MAX_POSTPONEMENT_MILLIS }
+  const removalMillis = Math.ceil(tx.timeMillis + clamp(tx.timeMillis - record.expiryMillis, bounds))
+  Records.of(keys).set(tx, [key], { ...record, removalMillis })
+  tx.set(expiryKey(keys.ref, removalMillis, key), NO_BYTES)
+}

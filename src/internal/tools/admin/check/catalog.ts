@@ -31,6 +31,7 @@ import * as Membership from "../../../server/hosting/membership.ts"
 import * as Reconciler from "../../../server/hosting/reconciler.ts"
 import * as Agendas from "../../../server/storage/agenda/row.ts"
 import * as Alarms from "../../../server/storage/alarmIndex.ts"
+import * as DroppedCasts from "../../../server/storage/idempotency/droppedCasts.ts"
 import * as QueuedKeys from "../../../server/storage/idempotency/queuedKeys.ts"
 import * as Idempotency from "../../../server/storage/idempotency/records.ts"
 import * as Server from "../../../server/storage/layout.ts"
@@ -73,6 +74,7 @@ export const TABLES = tablesOf([
   History,
   Idempotency,
   QueuedKeys,
+  DroppedCasts,
   Timers,
   ReadyIndex,
   NotificationLog,

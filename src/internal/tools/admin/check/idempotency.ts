@@ -19,7 +19,7 @@ export const IDEMPOTENCY_RULES = [
     Records,
     (tx, { expect, key: [key], path: [name, tuid], value: record }) =>
       record._tag === "Open" ? undefined : expect(
-        hasKey(tx, expiryKey(serverKeysFor(tx, { name, tuid }).ref, record.expiryMillis, key)),
+        hasKey(tx, expiryKey(serverKeysFor(tx, { name, tuid }).ref, record.removalMillis, key)),
         "missing",
         `${label(key)} is not scheduled for deletion, so it will never expire`
       )

@@ -6,6 +6,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import { clearDroppedCasts } from "../../../server/storage/idempotency/droppedCasts.ts"
 import { isTimerId } from "../../../server/storage/timers/options.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
@@ -228,6 +229,15 @@ export const serverOperations = {
     confirm: (input) => `Cancel timer ${input.id} of ${nameOf(input)}?`,
     run: ServerAdmin.cancelTimer,
     report: (_, input) => `Cancelled timer ${input.id} of ${nameOf(input)}.`
+  }),
+  clearDroppedCasts: Operation.mutation("servers.clearDroppedCasts", {
+    description: "Reset a definition's count of dropped casts, which ends the problem droppedCasts",
+    arguments: [["definition", Input.definition]],
+    // The dashboard has no page for a definition.
+    hasNoEndpoint: true,
+    run: ({ definition }) =>
+      withAttempt((tx) => Effect.flatMap(requireDefinition(tx, definition), () => clearDroppedCasts(tx, definition))),
+    report: (count) => `Cleared the count of ${plural(count, "dropped cast")}.`
   })
 }
 
