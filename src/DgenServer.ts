@@ -55,6 +55,7 @@ export {
   QueueFull,
   ServerKilled,
   ServerStopped,
+  StateChanged,
   TooManyTimers,
   WouldDeadlock
 } from "./internal/server/definition/errors/errors.ts"

@@ -265,6 +265,11 @@ export const unsharedEntries = (
   return undefined
 }
 
+const NODE_TAGS: ReadonlySet<unknown> = new Set(["LeafNode", "CollisionNode", "IndexedNode", "ArrayNode"])
+
+/** Returns whether a value is a `HashMap` or one of its nodes. An object with the same prototype and fields can replace it. */
+export const isHashMapPart = (value: object): boolean => NODE_TAGS.has((value as Node)._tag) || HashMap.isHashMap(value)
+
 const rootLevel = (map: StringHashMap): Level | undefined => {
   const { _root: root } = map as { readonly _root?: Node }
   return root ? [root] : undefined

@@ -31,6 +31,7 @@ import { type Pack, type StateRows, unpack } from "./packs.ts"
 import { completeTree, insertRows, type NodeRef, parseRows, toJson } from "./read.ts"
 import { decode, makeStoragePlan, type StoragePlan } from "./storagePlan.ts"
 import { type StoredShape, toStoredShape } from "./storedShape.ts"
+import { withoutUndeclared } from "./undeclared.ts"
 import { writeValue } from "./write.ts"
 import { clearSubtree, StateWriteSet } from "./writeSet.ts"
 
@@ -131,6 +132,8 @@ export interface StateCodec<A> {
    * `StateError` if `ours` does not match the schema.
    */
   readonly merge: (base: A, ours: A, theirs: A) => Effect.Effect<Option.Option<A>, StateError>
+  /** Returns a value without the properties that the schema does not declare. */
+  readonly withoutUndeclared: (value: A) => A
 }
 
 /**
@@ -173,7 +176,8 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
       }, undefined),
     replaceIn,
     merge: (base, ours, theirs) =>
-      tryCodec("encode", () => merge(schema, plan, base, ours, theirs, []) as Option.Option<A>)
+      tryCodec("encode", () => merge(schema, plan, base, ours, theirs, []) as Option.Option<A>),
+    withoutUndeclared: (value) => withoutUndeclared(plan, value) as A
   }
 }
 

@@ -31,7 +31,8 @@ export const diffList = (
   // Copy the array, because the handler still owns it and may mutate it.
   const list = [...value]
   const storedItems = previous?.items ?? PersistentMap.empty
-  const old = (previous?.value ?? []) as List
+  // Comparing the elements of a frozen array is several times slower than copying it first.
+  const old = [...(previous?.value ?? []) as List]
   if (old.length !== storedItems.size) throw new CodecError(path, CHANGED_IN_PLACE)
   const { added, differing, hasMoved, removed } = compare(plan, old, storedItems, list, path)
   const orderAt = (index: number) => PersistentMap.get(storedItems, list[index].id)?.order
@@ -60,7 +61,7 @@ export const diffList = (
     usedOrderKeys,
     buildValue: (decoded) => {
       for (let i = 0; i < indexes.length; i++) list[indexes[i]!] = decoded[i]
-      return list
+      return Object.freeze(list)
     }
   }
 }

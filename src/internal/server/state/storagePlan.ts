@@ -45,6 +45,7 @@ export interface TermPlan {
   readonly kind: "term"
   /** The structure of the JSON form, used to detect unknown fields. */
   readonly shape: SchemaShape
+  readonly schema: PureSchema
   readonly codec: Codec
   /**
    * Whether the term is outside all records and lists. The schema bounds the number of such terms, so their encoded
@@ -223,6 +224,7 @@ const planTerm = (ast: SchemaAST.AST, context: PlanContext): TermPlan => {
   return {
     kind: "term",
     shape: getSchemaShape(schema),
+    schema,
     codec: lazyCodec(schema),
     isSingleton: !context.path.includes(WILDCARD),
     isPrimitive: isPrimitive(ast)

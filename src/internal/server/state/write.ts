@@ -14,7 +14,8 @@
  * 2. Writes are buffered, and applied to the transaction only after the whole state is encoded. A rejected state writes
  *    nothing.
  * 3. A changed part whose stored layout differs from the plan is cleared and rewritten in full.
- * 4. A write returns the value that a subsequent read would return, and reuses the objects of unchanged parts.
+ * 4. A write returns the value that a subsequent read would return, and reuses the objects of unchanged parts. The other
+ *    parts are new and frozen (`freeze.ts`).
  * 5. Fields that the schema does not declare (_unknown fields_) are preserved, because a newer deploy may have written
  *    them. One with its own key is left untouched. One inside a replaced part is copied to its replacement, even if the
  *    layout changes. `unknownData` is the old JSON of a part that has such fields.
@@ -22,11 +23,14 @@
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import type { Codec } from "../../base/encoding/codec.ts"
 import { CodecError, type Path } from "../../base/encoding/codecError.ts"
 import { encodeMsgpack, setOwnProperty } from "../../base/encoding/msgpack.ts"
 import { transientEndOf } from "../../base/encoding/transientKeys.ts"
 import { preserveUnknownFields } from "../../base/encoding/unknownFields.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
+import { copyData } from "./containers.ts"
+import { freezeDeep } from "./freeze.ts"
 import { diffMap } from "./hashMapDiff.ts"
 import { diffList } from "./listDiff.ts"
 import * as PersistentMap from "./persistentMap.ts"
@@ -125,9 +129,13 @@ const writeTerm = (
   const data = withUnknownFields(plan, unknownData, encode(plan.codec, value, path), path)
   const keys = cachedKeys(plan, prefix, previous)
   const { chunkCount, size } = writeData(writes, prefix, keys, previous, data, path)
-  const decoded = plan.isPrimitive && Object.is(data, value) ? value : decode(plan.codec, data, path)
+  const decoded = plan.isPrimitive && Object.is(data, value) ? value : decodeFrozen(plan.codec, data, path)
   return { kind: "term", size, value: decoded, chunkCount, unknownData: retainIfUnknown(plan.shape, data), keys }
 }
+
+/** `data` is copied, because a schema such as `Schema.Json` neither encodes nor decodes the application's own object. */
+const decodeFrozen = (codec: Codec, data: unknown, path: Path): unknown =>
+  freezeDeep(decode(codec, copyData(data), path))
 
 /**
  * Returns the keys to cache for a term. Terms inside collections cache none, because the keys would use more memory
@@ -287,7 +295,7 @@ const writeEntry = (
   const singleEntry: Record<string, unknown> = {}
   if (isPresent) setOwnProperty(singleEntry, name, input[name])
   const data = encode(entry.codec, singleEntry, parentPath) as Record<string, unknown>
-  const decoded = decode(entry.codec, data, parentPath) as Record<string, unknown>
+  const decoded = decodeFrozen(entry.codec, data, parentPath) as Record<string, unknown>
   const isStored = Object.hasOwn(data, name)
   const sameLayout = previous?.kind === "term" && isStored ? previous : undefined
   if (previous !== undefined && sameLayout === undefined) clearStored(writes, childPrefix, previous)
@@ -315,7 +323,7 @@ const makeAssignsShape = (
   if (plan.rest !== undefined) {
     for (const [name, shape] of entries) if (!plan.fields.has(name)) putEntry(out, name, shape)
   }
-  return { kind: "assigns", size, value: plan.fromEntries(out, path), entries }
+  return { kind: "assigns", size, value: Object.freeze(plan.fromEntries(out, path)), entries }
 }
 
 const putEntry = (out: Record<string, unknown>, name: string, shape: StoredShape | undefined): void => {

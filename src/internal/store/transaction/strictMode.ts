@@ -38,22 +38,6 @@ export class ImpureTransaction extends Schema.TaggedError<ImpureTransaction>("ef
   }
 }
 
-/**
- * The defect raised when a handler, an action or a locked handler (named by `handler`) mutates a server's state in place.
- * The change would be lost, because an object with the same identity is assumed to be unchanged.
- */
-export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/testing/StateChanged")("StateChanged", {
-  server: Schema.String,
-  tuid: Schema.String,
-  handler: Schema.String,
-  problem: Schema.String
-}) {
-  override get message(): string {
-    return `${this.server} ${this.tuid}: the state passed to ${this.handler} was mutated in place (${this.problem}). The change ` +
-      "would be lost. Return a new state instead, such as { ...state, count }"
-  }
-}
-
 const RECORDING = Symbol.for("effect-dgen/transaction/strictMode")
 
 /** What the two runs of a body share. */

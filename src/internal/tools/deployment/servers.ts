@@ -21,6 +21,7 @@ import type { Behaviour, Definition } from "../../server/definition/model.ts"
 import { RegisteredBehaviours } from "../../server/definition/registries.ts"
 import { computeAllKeys } from "../../server/features/indexes/keys.ts"
 import * as Indexes from "../../server/features/indexes/storage.ts"
+import { freezeDeep } from "../../server/state/freeze.ts"
 import { latestStateVersion } from "../../server/storage/header.ts"
 import { formatTuid, LockedMessages, ServerKeys } from "../../server/storage/layout.ts"
 import * as Manifest from "../../server/storage/manifest.ts"
@@ -64,7 +65,7 @@ const checkState = Effect.fnUntraced(
     )
     if (definition.indexes.length === 0) return problems
     const indexed = header.indexes ?? []
-    for (const [index, computed] of computeAllKeys(indexed, { definition, keys }, state)) {
+    for (const [index, computed] of computeAllKeys(indexed, { definition, keys }, freezeDeep(state))) {
       if (Result.isFailure(computed)) {
         problems.push(problem("index", computed.failure))
         continue

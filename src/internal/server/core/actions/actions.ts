@@ -16,8 +16,9 @@ import { SideEffectIdentities } from "../../../store/transaction/identities.ts"
 import { ActionTimeout } from "../../definition/errors/errors.ts"
 import type { ActionRequest } from "../../definition/model.ts"
 import { isHalt } from "../../definition/outcome.ts"
+import { StateCopy } from "../../state/stateCopy.ts"
 import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
-import { detectStateMutation } from "../handlers/freezeState.ts"
+import { detectStateMutation } from "../handlers/stateChanges.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { runSideEffect, type SideEffectResult } from "./runSideEffect.ts"
 
@@ -73,7 +74,14 @@ export const runActions = (server: ServerInstance, message: MessageActions, stat
 
 const runMessageActions = Effect.fnUntraced(
   function*(server: ServerInstance, { id, requests }: MessageActions, state: unknown) {
-    const context = { state, tuid: server.tuid, id }
+    let copy: StateCopy | undefined
+    const context = {
+      get state() {
+        return (copy ??= new StateCopy(state)).value
+      },
+      tuid: server.tuid,
+      id
+    }
     const identities = new IdentitySource(id, "actions")
     for (const request of requests) {
       const handler = server.effects.actions.get(request.tag)!

@@ -49,8 +49,8 @@ import * as Replies from "../client/replyCodec.ts"
 import { senderOptions } from "../client/sendSpan.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { type Blockage, findBlockage, findErrorReply } from "./backpressure.ts"
-import { detectStateMutation } from "./freezeState.ts"
 import type { HandlerInvoker } from "./purity.ts"
+import { detectStateMutation, explainFrozenError } from "./stateChanges.ts"
 
 /** A handler failure that must abort the transaction. */
 export class HandlerCrash {
@@ -235,8 +235,8 @@ export const runHandler = (
     onFailure: (cause) => {
       const failure = findErrorReply(message, cause)
       if (failure === undefined) {
-        const crash = new HandlerCrash(message.tag, hideSecrets(cause))
-        // The handler may have changed the cached state in place, and the next message would store that change.
+        const crash = new HandlerCrash(message.tag, hideSecrets(explainFrozenError(server, message.tag, cause)))
+        // The handler may have changed a part of the cached state that cannot be frozen, such as a byte array.
         if (crash.blockage === undefined && !invoker.isInconclusive) server.cache.drop()
         return Effect.fail(crash)
       }

@@ -17,12 +17,14 @@
 import * as Effect from "effect/Effect"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
+import { tryOr } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { suspendEager } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import type { Stored } from "../../state/codec.ts"
+import { freezeDeep } from "../../state/freeze.ts"
 import { NO_ROWS, toCachedForm } from "../../state/packedState.ts"
 import * as Header from "../../storage/header.ts"
 import { clearingLoadFailure, loadFailureKey } from "../../storage/loadFailure.ts"
@@ -112,7 +114,7 @@ export const loadRecord = (
   })
 }
 
-/** Reads the state. A large state is cached at once, so that a transaction that fails does not cause another load. */
+/** Reads and freezes the state. A large state is cached at once, so that a transaction that fails does not cause another load. */
 const readAndCache = (
   server: ServerInstance,
   header: Header.ServerHeader,
@@ -121,7 +123,7 @@ const readAndCache = (
   withAttempt((tx) =>
     Effect.mapBoth(readState(server.definition, server.keys, header, "write"), {
       onSuccess: ({ state, stored }) => {
-        const record = { header, state, stored }
+        const record = { header, state: freezeDeep(state), stored }
         // An attempt that has speculated has assumed some values without reading them, so its state may be wrong.
         if (isLarge && server.options.cache && !tx.hasSpeculated) server.cache.set(record)
         return record
@@ -159,7 +161,12 @@ const runInit = (
     // Handlers must see the state as it would be read back from the store. `preview` computes that without writing.
     const normalized = server.codec.preview(server.keys.state, undefined, state)
     const hasInitWrites = tx.writeCount > writeCount
-    return { header, state: normalized === undefined ? state : normalized.value, stored: undefined, hasInitWrites }
+    return {
+      header,
+      state: normalized === undefined ? tryOr(() => freezeDeep(state), state) : normalized.value,
+      stored: undefined,
+      hasInitWrites
+    }
   })
 }
 
@@ -226,8 +233,8 @@ export const saveRecord = (
 }
 
 /**
- * A mismatch can mean that the cached state was mutated in place. The cache is then dropped, because every later write would
- * fail in the same way. No message is at fault if the result of a migration cannot be stored, so the server stops.
+ * A mismatch can mean that a part of the cached state that cannot be frozen was mutated in place. The cache is then dropped,
+ * because every later write would fail in the same way. No message is at fault if the result of a migration cannot be stored, so the server stops.
  */
 const onWriteError = (server: ServerInstance, error: StateError) => {
   if (error.reason === "SchemaMismatch") server.cache.drop()

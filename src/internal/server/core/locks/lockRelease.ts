@@ -18,7 +18,7 @@ import * as Option from "effect/Option"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatCause } from "../../../base/diagnostics/formatError.ts"
-import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { isInstanceOf, tryOr } from "../../../base/diagnostics/formatValue.ts"
 import { cappedBackoff } from "../../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { logFinalFailure } from "../../../base/telemetry/defects.ts"
@@ -32,6 +32,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"
 import type { LockedOutcome, Message } from "../../definition/model.ts"
+import type { StateCopy } from "../../state/stateCopy.ts"
 import { holdsLock } from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { rememberImpure } from "../deadLetters/impureMessages.ts"
@@ -99,8 +100,9 @@ export type ReleaseResult =
 /** One run of a locked handler. */
 export interface LockedRun {
   readonly exit: Exit.Exit<LockedOutcome, unknown>
-  /** The state that was passed to the handler. */
+  /** The state on which the handler ran, and the copy that it received. */
   readonly state: unknown
+  readonly copy: StateCopy
   readonly version: string
   /** Whether the handler has used all its reruns. */
   readonly isLast: boolean
@@ -318,6 +320,13 @@ const notifyUnlocked = (server: ServerInstance, tx: Attempt, isMarkerCleared = f
 }
 
 /**
+ * An SDK may have added properties to the handler's copy of the state. Rejecting those would make a dead letter of a
+ * message that has had its side effect, so the undeclared ones are dropped.
+ */
+const withoutAdditions = ({ codec }: ServerInstance, { copy }: LockedRun, state: unknown): unknown =>
+  copy.hasAddedProperties ? tryOr(() => codec.withoutUndeclared(state), state) : state
+
+/**
  * Returns the step that applies the locked handler's outcome to the current state, or `undefined` if the handler must
  * run again, because another transaction has changed the same entry of the state.
  */
@@ -340,9 +349,16 @@ const mergeOutcome = Effect.fnUntraced(function*(
   if (problem !== undefined) return yield* Effect.fail(toCrash(new TypeError(problem)))
   if (outcome._tag === "Update") {
     const callback = Effect.suspend(() => toEffect(outcome.apply(loaded.state)))
-    return (invoker) => runHandler(server, invoker, input, loaded.state, callback)
+    return (invoker) =>
+      Effect.map(
+        runHandler(server, invoker, input, loaded.state, callback),
+        (result) => ({ ...result, state: withoutAdditions(server, run, result.state) })
+      )
   }
-  const handled = toHandlerResult(outcome, loaded.state)
+  const result = toHandlerResult(outcome, loaded.state)
+  // The write reports a state that throws when it is read.
+  const restored = result.terminates === true ? result.state : tryOr(() => run.copy.restore(result.state), result.state)
+  const handled = { ...result, state: withoutAdditions(server, run, restored) }
   if (handled.terminates === true || run.version === loaded.header.version) return ready(handled)
   const merged = yield* Effect.mapError(server.codec.merge(run.state, handled.state, loaded.state), toCrash)
   return Option.isNone(merged) ? undefined : ready({ ...handled, state: merged.value })

@@ -39,6 +39,7 @@ import { SideEffectIdentities } from "../../../store/transaction/identities.ts"
 import { waitUntil } from "../../../store/watches/watchLoop.ts"
 import { record } from "../../definition/metrics.ts"
 import type { LockedOutcome } from "../../definition/model.ts"
+import { StateCopy } from "../../state/stateCopy.ts"
 import type { ServerLock } from "../../storage/header.ts"
 import * as Header from "../../storage/header.ts"
 import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
@@ -46,8 +47,8 @@ import { runActions } from "../actions/actions.ts"
 import type { LimitPermit } from "../actions/limit.ts"
 import { runSideEffect } from "../actions/runSideEffect.ts"
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
-import { detectStateMutation } from "../handlers/freezeState.ts"
 import { makeHandlerContext, toEffect } from "../handlers/invoke.ts"
+import { detectStateMutation } from "../handlers/stateChanges.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
 import { hasStoredMessage } from "./lockedMessage.ts"
@@ -77,8 +78,10 @@ const runSection = Effect.fnUntraced(function*(
   let { state, version } = acquired
   for (let reruns = 0;; reruns++) {
     const isExpired = reruns > 0 && (yield* monotonicTimeMillis) >= acquired.expiryMillis
-    const exit = yield* isExpired ? abandon(server, acquired.lock) : runHandler(server, acquired, state)
-    const release = yield* finishLockedRun(server, acquired, { exit, state, version, isLast: reruns >= MAX_RERUNS })
+    const copy = new StateCopy(state)
+    const exit = yield* isExpired ? abandon(server, acquired.lock) : runHandler(server, acquired, state, copy)
+    const isLast = reruns >= MAX_RERUNS
+    const release = yield* finishLockedRun(server, acquired, { exit, state, copy, version, isLast })
     if (release._tag === "Rerun") {
       state = release.state
       version = release.version
@@ -124,12 +127,13 @@ const logFenced = (server: ServerInstance, acquired: AcquiredLock, requeued: boo
 const runHandler = (
   server: ServerInstance,
   acquired: AcquiredLock,
-  state: unknown
+  state: unknown,
+  copy: StateCopy
 ): Effect.Effect<Exit.Exit<LockedOutcome, unknown>> => {
   const { input, lock } = acquired
   const handler = server.effects.locked.get(input.message.tag)!
   const context = { ...makeHandlerContext(server, input), kind: lock.kind }
-  const handling = Effect.suspend(() => toEffect(handler(input.payload, state, context))).pipe(
+  const handling = Effect.suspend(() => toEffect(handler(input.payload, copy.value, context))).pipe(
     Effect.filterOrElse((outcome) => !catchIfPromise(outcome), (promise) => Effect.die(notAnEffect(promise))),
     Effect.provideService(SideEffectIdentities, new IdentitySource(input.id, "locked"))
   )

@@ -9,7 +9,7 @@
  *
  * 1. A look-ahead begins with the first message, so that it also finds keys that derive from the state. It continues after
  *    a message that fails.
- * 2. Its handlers receive copies of the state and the payloads (`core/pipeline/copyData.ts`).
+ * 2. Its handlers receive copies of the payloads, because a handler may change its payload. The state is frozen.
  * 3. It neither encodes nor validates a state, because that reads nothing.
  */
 import type * as Context from "effect/Context"
@@ -19,12 +19,12 @@ import type { Transaction } from "../../../../Transaction.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { lookAheadOnMiss, type Work } from "../../../store/transaction/reads/lookAhead.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
+import { copyData } from "../../state/containers.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import type { UnreadableState } from "../instance/instance.ts"
 import { type ServerInstance } from "../instance/instance.ts"
 import type { LoadedRecord } from "../instance/record.ts"
 import { applyInContext } from "../pipeline/applyMessage.ts"
-import { copyData } from "../pipeline/copyData.ts"
 import { type AppliedMessage, type Batch, BatchProgress, type Delivery, type MessageSource } from "../pipeline/model.ts"
 import { unhandled } from "./drop.ts"
 
@@ -41,17 +41,17 @@ type ApplyMessages = (
   progress: BatchProgress
 ) => Effect.Effect<Batch, HandlerCrash | UnreadableState, Transaction>
 
-/** Lets a batch start look-aheads, and returns it. If the batch is a look-ahead itself, the result has a copy of the state. */
+/** Lets a batch start look-aheads, and returns it. If the batch is a look-ahead itself, the result encodes no state. */
 export const withLookAhead = (original: Batch, applyMessages: ApplyMessages): Batch => {
   const { server, source, tx } = original
-  const batch = tx.isLookAhead ? withCopiedState(original) : original
+  const batch = tx.isLookAhead ? withoutEncoding(original) : original
   if (source.kind !== "transaction") lookAheadOnMiss(tx, server.definition, planLookAheads(batch, applyMessages))
   return batch
 }
 
-const withCopiedState = (batch: Batch): Batch => ({
+const withoutEncoding = (batch: Batch): Batch => ({
   ...batch,
-  loaded: { ...batch.loaded, state: copyData(batch.loaded.state), hasInitWrites: false },
+  loaded: { ...batch.loaded, hasInitWrites: false },
   normalize: (value) => ({ value, size: 0 })
 })
 

@@ -54,7 +54,7 @@ export class AttemptStates {
     this.#undoLog.set(this.#states, state.keys.prefixString, state)
   }
 
-  /** Drops a state that a crashed handler may have changed in place. */
+  /** Drops a state that a crashed handler may have changed in place, in a part that cannot be frozen. */
   evict(keys: ServerKeys): void {
     this.#states.delete(keys.prefixString)
     this.#earlier?.evict(keys)

@@ -45,6 +45,7 @@ import { type WatchLoop, withWatchLoop } from "../../../store/watches/watchLoop.
 import type { IndexVersion } from "../../definition/indexes.ts"
 import type { Definition } from "../../definition/model.ts"
 import { invalidOption } from "../../definition/parse.ts"
+import { freezeDeep } from "../../state/freeze.ts"
 import * as Header from "../../storage/header.ts"
 import { ServerKeys } from "../../storage/layout.ts"
 import { decodeHeader, readState } from "../../storage/state.ts"
@@ -95,7 +96,9 @@ const indexStoredServer = Effect.fnUntraced(
     const header = yield* decodeHeader(headerBytes)
     const read = yield* Effect.result(readState(definition, keys, header))
     if (Result.isSuccess(read)) {
-      return yield* new IndexWriter({ definition, keys }, tx, header, read.success).backfill(catalog, id)
+      // An index's function must fail here if it would fail for the frozen state after a handler.
+      const stored = { state: freezeDeep(read.success.state) }
+      return yield* new IndexWriter({ definition, keys }, tx, header, stored).backfill(catalog, id)
     }
     if (header.indexes === undefined) writeHeader(tx, keys, { ...header, indexes: [] })
     return yield* read.failure

@@ -1,24 +1,39 @@
 /**
- * Detects in-place mutation of the state in strict mode. The state cache treats an identical object as unchanged, so
- * such a mutation would be lost silently. The check applies to message handlers, actions and locked handlers.
+ * Reports a change of the state in place, which would be lost, as `StateChanged`.
  *
- * 1. Plain objects and arrays are deeply frozen, so the mutating statement throws.
- * 2. A state with parts that cannot be frozen (maps, byte arrays, class instances) is compared with a snapshot taken
- *    when it was first passed to a handler.
+ * 1. The state is frozen (`state/freeze.ts`), so the statement that changes it throws. That error gets an explanation.
+ * 2. Byte arrays and the instances of most classes cannot be frozen. In strict mode, a state with such parts is compared
+ *    with a snapshot taken when it was first passed to a handler, an action or a locked handler.
  */
+import * as BigDecimal from "effect/BigDecimal"
 import * as Cause from "effect/Cause"
+import * as DateTime from "effect/DateTime"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { tryOr } from "../../../base/diagnostics/formatValue.ts"
 import { getStrictCodec, tryPackValue } from "../../../base/encoding/codec.ts"
-import { isPlainObject } from "../../../base/platform/realms.ts"
-import { StateChanged, StrictMode } from "../../../store/transaction/strictMode.ts"
+import { StrictMode } from "../../../store/transaction/strictMode.ts"
+import { StateChanged } from "../../definition/errors/errors.ts"
+import { containerOf } from "../../state/containers.ts"
+import { isFrozenError } from "../../state/freeze.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 
+/** Replaces the cause of a handler's crash if the handler has tried to change a frozen value. */
+export const explainFrozenError = (
+  server: ServerInstance,
+  tag: string,
+  cause: Cause.Cause<unknown>
+): Cause.Cause<unknown> => {
+  const error = cause.reasons.filter(Cause.isDieReason).map(({ defect }) => defect).find(isFrozenError)
+  if (error === undefined) return cause
+  const handler = `the handler of "${tag}"`
+  return Cause.die(new StateChanged({ ...serverIdentity(server), handler, problem: error.message, cause: error }))
+}
+
 /**
  * Runs a handler that receives `state`. In strict mode, dies with `StateChanged` if this handler or an earlier handler
- * mutated the state in place.
+ * mutated a part that is not frozen.
  */
 export const detectStateMutation = <A, E, R>(
   server: ServerInstance,
@@ -39,7 +54,7 @@ const detectMutation = <A, E, R>(
   if (priorProblem !== undefined) return dieMutated(priorProblem)
   return Effect.matchCauseEffect(run, {
     onFailure: (cause) => {
-      const problem = findFrozenError(cause) ?? findMutation(server, state)
+      const problem = findMutation(server, state)
       return problem === undefined ? Effect.failCause(cause) : dieMutated(problem)
     },
     onSuccess: (value) => {
@@ -49,24 +64,13 @@ const detectMutation = <A, E, R>(
   })
 }
 
-/** Matches the JavaScript engine's errors for writes to a frozen object. */
-const FROZEN_ERROR_PATTERN = /read only property|not extensible|Cannot (delete|redefine|define|add) property/
-
-const isFrozenError = (defect: unknown): defect is TypeError =>
-  // A defect that throws when it is inspected is not an error of the engine.
-  tryOr(() => defect instanceof TypeError && FROZEN_ERROR_PATTERN.test(defect.message), false)
-
-const findFrozenError = (cause: Cause.Cause<unknown>): string | undefined =>
-  cause.reasons.filter(Cause.isDieReason).map(({ defect }) => defect).find(isFrozenError)?.message
-
 /** The encoded form of each state when it was first passed to a handler. */
 const snapshots = new WeakMap<object, string>()
 
-/** Freezes a state and compares it with its snapshot. Returns a description if it was mutated. */
+/** Compares a state with its snapshot. Returns a description if it was mutated. */
 const findMutation = (server: ServerInstance, state: unknown): string | undefined => {
   if (typeof state !== "object" || state === null) return undefined
-  const isFullyFrozen = deepFreeze(state)
-  if (isFullyFrozen) return undefined
+  if (isUnchangeable(state)) return undefined
   const encoded = Result.flatMap(getStrictCodec(server.definition.state).encode(state), tryPackValue)
   const snapshot = Result.isSuccess(encoded) ? Buffer.from(encoded.success).toString("latin1") : encoded.failure.problem
   const previous = snapshots.get(state)
@@ -76,19 +80,17 @@ const findMutation = (server: ServerInstance, state: unknown): string | undefine
     : "its contents changed after it was first passed to a handler"
 }
 
-const frozen = new WeakMap<object, boolean>()
+const unchangeable = new WeakMap<object, boolean>()
 
-/** Deeply freezes plain objects and arrays. Returns whether the whole value could be frozen. */
-const deepFreeze = (value: unknown): boolean => {
+/** Returns whether a frozen state has no part that could still be changed. */
+const isUnchangeable = (value: unknown): boolean => {
   if (typeof value !== "object" || value === null) return true
-  const cached = frozen.get(value)
+  const cached = unchangeable.get(value)
   if (cached !== undefined) return cached
-  const isPlain = Array.isArray(value) || isPlainObject(value)
-  frozen.set(value, isPlain)
-  if (!isPlain) return false
-  Object.freeze(value)
-  // `every` alone would stop at the first part that cannot be frozen.
-  const isFullyFrozen = Object.values(value).map(deepFreeze).every(Boolean)
-  frozen.set(value, isFullyFrozen)
-  return isFullyFrozen
+  // An invalid state can contain itself.
+  unchangeable.set(value, true)
+  const result = containerOf(value)?.partsOf(value).every(isUnchangeable) ??
+    (DateTime.isDateTime(value) || Duration.isDuration(value) || BigDecimal.isBigDecimal(value))
+  unchangeable.set(value, result)
+  return result
 }
