@@ -110,13 +110,13 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          "a reply that does not match its schema fails the call, and the state change is committed",
+          "a reply that does not match its schema fails the call, and commits nothing",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
             const error = yield* Effect.flip(server.call("WrongReply"))
-            assert.strictEqual(error._tag, "HandlerCrashed")
+            assert.strictEqual(error._tag, "DeadLettered")
             assert.include(error.message, "WrongReply")
-            assert.deepStrictEqual(yield* server.call("Items"), ["wrong"])
+            assert.deepStrictEqual(yield* server.call("Items"), [])
           })
         )
         live(

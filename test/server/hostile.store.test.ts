@@ -68,10 +68,11 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const server = yield* startServer({ consumeK })
           const encoding = yield* Effect.flip(server.call("Ask", 3))
-          assert.strictEqual(encoding._tag, "HandlerCrashed")
+          assert.strictEqual(encoding._tag, "DeadLettered")
           const decoding = yield* Effect.flip(server.call("Ask", 4))
           assert.strictEqual(decoding._tag, "HandlerCrashed")
-          assert.deepStrictEqual(yield* server.call("Log"), [3, 4])
+          assert.include(decoding.message, "The call has taken effect")
+          assert.deepStrictEqual(yield* server.call("Log"), [4])
         })
       )
       live(

@@ -79,6 +79,7 @@ export interface FinalFailure {
     | "SkippedOccurrence"
     | "DeadLetter"
     | "LostMessage"
+    | "InvalidReply"
     | "CrashedAction"
     | "CrashedDeadLetterHandler"
     | "FailedWorkflow"

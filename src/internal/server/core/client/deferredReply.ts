@@ -37,7 +37,7 @@ export const replyTo = Effect.fnUntraced(function*(definition: Definition, from:
   if (message === undefined || message.kind !== "call") {
     return yield* invalid(`from belongs to "${from.tag}" of ${from.server}, which is not a call of this definition`)
   }
-  const { bytes, problem } = Replies.encodeChecked(message, exit)
+  const { bytes, problem } = Replies.encode(message, exit)
   if (problem !== undefined) return yield* invalid(problem)
   const caller = { instance: from.process, id: from.id, millis: from.sentAtMillis }
   const keys = new ServerKeys(tx.prefix, from.tuid, definition)

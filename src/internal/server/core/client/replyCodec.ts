@@ -42,8 +42,8 @@ const MAX_REPLY_BYTES = 5_000_000
 export const crashed = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause)])
 
 /**
- * Like `crashed`, for an out-of-band message, which is lost because its only attempt has crashed. The third element,
- * the number of attempts, tells the caller that the library has already reported the crash.
+ * Like `crashed`, for a message that is not tried again, such as an out-of-band one. The third element, the number of
+ * attempts, tells the caller that the library has already reported the crash.
  */
 export const lost = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause), 1])
 
@@ -84,18 +84,13 @@ export class ReplyTooLarge extends Error {
   override readonly name = "ReplyTooLarge"
 }
 
-/**
- * Encodes a handler's reply. A reply that does not match its schema becomes a `HandlerCrashed` reply. Throws
- * `ReplyTooLarge`, which rejects the message.
- */
-export const encode = (message: Message, reply: ReplyExit): Uint8Array => {
-  const { bytes, isTooLarge, problem } = encodeChecked(message, reply)
-  if (isTooLarge === true) throw new ReplyTooLarge(`${problem}. Return the data in parts`)
-  return bytes
+/** The defect of a handler whose reply does not match its schema. */
+export class InvalidReply extends Error {
+  override readonly name = "InvalidReply"
 }
 
-/** Encodes a reply like `encode`, but returns the reason if encoding failed. */
-export const encodeChecked = (message: Message, reply: ReplyExit): EncodedReply => {
+/** Encodes a handler's reply. */
+export const encode = (message: Message, reply: ReplyExit): EncodedReply => {
   if (Exit.isSuccess(reply)) return encodeWith(SUCCESS, "reply", message, reply.value)
   for (const reason of reply.cause.reasons) {
     if (reason._tag !== "Fail") continue
@@ -124,8 +119,11 @@ const encodeWith = (kind: number, label: string, message: Message, value: unknow
   return { ...encodingFailure(problem), isTooLarge: true }
 }
 
-/** Decodes a reply into the result of the call. An undecodable reply becomes `HandlerCrashed`. */
-export const decode = (server: AddressedServer, message: Message, bytes: Uint8Array): ReplyExit => {
+/**
+ * Decodes a reply into the result of the call. An undecodable reply becomes `HandlerCrashed`. `isCommitted` says whether
+ * the handler's changes have been committed, which the error must then admit.
+ */
+export const decode = (server: AddressedServer, message: Message, bytes: Uint8Array, isCommitted = true): ReplyExit => {
   const tag = message.tag
   const handlerCrashed = (problem: string) =>
     Exit.fail(new HandlerCrashed({ ...serverIdentity(server), tag, cause: problem }))
@@ -139,7 +137,8 @@ export const decode = (server: AddressedServer, message: Message, bytes: Uint8Ar
   }
   const decoded = getCodec(kind === SUCCESS ? message.success : message.error).decode(value)
   if (Result.isFailure(decoded)) {
-    return handlerCrashed(`the reply does not match its schema: ${decoded.failure.problem}`)
+    const effect = kind === SUCCESS && isCommitted ? ". The call has taken effect" : ""
+    return handlerCrashed(`the reply does not match its schema: ${decoded.failure.problem}${effect}`)
   }
   return kind === SUCCESS ? Exit.succeed(decoded.success) : Exit.fail(decoded.success)
 }

@@ -86,7 +86,7 @@ export interface HandlerResult {
   readonly outcome: "reply" | "noReply" | "error" | "stop" | "lock" | "rejected"
   /** The handler's span, if tracing is enabled. It is the parent span of the requested actions and locked handler. */
   readonly span?: Tracer.AnySpan | undefined
-  /** The formatted cause of a crashed locked handler, which is reported to the caller. */
+  /** The formatted cause of a crashed locked handler or an invalid reply, which is reported to the caller. */
   readonly crashCause?: string
 }
 
@@ -425,5 +425,5 @@ export const encodeResultReply = (message: Message, result: HandlerResult): Uint
   if (message.kind !== "call") return undefined
   if (result.crashCause !== undefined) return Replies.lost(result.crashCause)
   if (result.outcome === "stop") return Replies.stopped(formatValue(result.stopReason))
-  return result.reply === undefined ? undefined : Replies.encode(message, result.reply)
+  return result.reply === undefined ? undefined : Replies.encode(message, result.reply).bytes
 }

@@ -18,6 +18,7 @@ import { updateIdempotencyRecord } from "../steps/deduplicate.ts"
 import { tryDrop } from "../steps/drop.ts"
 import { checkHostLimit } from "../steps/hostLimits.ts"
 import { updateIndexes } from "../steps/indexes.ts"
+import { rejectReply } from "../steps/invalidReply.ts"
 import { AlreadyLockedCrash, recallCrash } from "./failures.ts"
 import type { AppliedMessage, Batch, Delivery } from "./model.ts"
 import { sendOrDefer } from "./reply.ts"
@@ -53,26 +54,35 @@ const applyMessage = Effect.fnUntracedEager(function*(
 
   // For tracing, an inline call counts as a queued message. No other direct message has `toEnvelope`.
   const isTracedAsQueued = source.kind === "queue" || delivery.toEnvelope !== undefined
+  const { writeCount } = tx
   // `run` replaces the handler when the message delivers the outcome of its locked handler.
-  const result = yield* delivery.run === undefined
+  const returned = yield* delivery.run === undefined
     ? handle(server, invoker, input, state, isTracedAsQueued)
     : delivery.run(invoker, state)
   // A priority or info message runs while another message holds the lock, but must not take that lock away.
   const isLockedByOther = loaded.header.lock !== undefined && source.kind !== "lock"
-  if (isLockedByOther && (result.locks || result.terminates)) {
+  if (isLockedByOther && (returned.locks || returned.terminates)) {
     return yield* Effect.fail(new AlreadyLockedCrash(message.tag))
   }
+  const encoded = returned.reply && Replies.encode(message, returned.reply)
+  const result = encoded?.problem === undefined
+    ? returned
+    : rejectReply(batch, input, { state, writeCount }, returned, encoded)
   // If the new state violates a unique index, an error reply replaces the result.
   const handled = yield* updateIndexes(batch, input, state, result)
   const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, tx, message.tag, handled)
   const limitCrash = checkHostLimit(batch, message.tag, handled, actions)
   if (limitCrash !== undefined) return yield* Effect.fail(limitCrash)
 
-  let reply = encodeResultReply(message, handled)
+  let reply = encoded !== undefined && handled === returned ? encoded.bytes : encodeResultReply(message, handled)
   // The handler may have answered its own call with `replyTo`. As in the queue, that reply wins unless it was rolled back.
   const isRolledBack = handled.outcome === "error" || handled.outcome === "rejected"
   if (source.kind === "direct" && !isRolledBack) reply = getInlineReply(tx) ?? reply
-  if (idempotencyKey !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
+  if (idempotencyKey !== undefined) {
+    // A crash frees the key for a call after the fix, unless a locked handler has had its side effect.
+    const freesKey = handled.crashCause !== undefined && source.kind !== "lock"
+    yield* updateIdempotencyRecord(server, tx, input, handled, reply, freesKey)
+  }
   if (caller !== undefined) {
     // A server that terminates cannot send a deferred reply.
     if (handled.terminates === true) reply ??= Replies.killed

@@ -90,13 +90,15 @@ export const updateIdempotencyRecord = (
   tx: Attempt,
   input: IncomingMessage,
   result: HandlerResult,
-  reply: Uint8Array | undefined
+  reply: Uint8Array | undefined,
+  freesKey: boolean
 ): Effect.Effect<void> => {
   const { id, key, message } = input
   if (key === undefined) return Effect.void
   const isDeferred = message.kind === "call" && reply === undefined
   if (result.locks || isDeferred) return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
   const outcome = { key, storeKey: input.recordKey, messageId: id, tag: message.tag, reply }
+  if (freesKey) return IdempotencyRecords.free(tx, server.keys, outcome)
   return IdempotencyRecords.complete(tx, server.definition, server.keys, outcome)
 }
 

@@ -71,8 +71,12 @@ export class Overloaded extends Schema.TaggedError<Overloaded>("effect-dgen/Dgen
 }
 
 /**
- * A handler crashed and the message will not be retried. This applies to out-of-band messages, to replies that do not
- * match their schema, and to deferred replies that are too large.
+ * A handler crashed and the message will not be retried. This applies to out-of-band messages, and to a handler that has
+ * changed nothing and whose reply does not match its schema. Nothing was committed, except in two cases, which `cause`
+ * names:
+ *
+ * - A locked handler's reply does not match its schema. That handler has had its side effect, so its state is committed.
+ * - The caller cannot decode a reply that the server has committed, for example because its schema is older.
  *
  * @since 0.1.0
  * @category errors
@@ -93,6 +97,7 @@ export class HandlerCrashed extends Schema.TaggedError<HandlerCrashed>("effect-d
  * - It is a call whose handler has crashed five times on a host.
  * - There is no threshold, and its locked handler has crashed.
  * - Its writes can never be stored, such as a value that is too large or nested more than 500 levels deep.
+ * - Its handler has changed something, and has returned a reply that does not match its schema. Nothing was committed.
  * - An operator has moved it.
  *
  * The dead letter has freed its idempotency key, so the caller can send the call again with that key after a fix. Do not

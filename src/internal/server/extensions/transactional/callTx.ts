@@ -272,7 +272,7 @@ const handleCall = Effect.fnUntraced(function*(
   }
   const source = { kind: "transaction", next: (index: number) => index === 0 ? delivery : undefined } as const
   const batch = yield* applyMessages(server, tx, yield* Effect.context<never>(), header, source, progress)
-  const reply = Replies.decode(server, message, batch.applied[0]!.reply!)
+  const reply = Replies.decode(server, message, batch.applied[0]!.reply!, false)
   if (Exit.isFailure(reply)) return yield* Effect.fail(new ErrorReply(Cause.squash(reply.cause), batch))
   const { saved } = yield* finishTransaction(batch)
   if (saved.stored !== undefined) states.set({ definition, keys, record: saved, isContended: server.cache.isContended })
@@ -301,7 +301,7 @@ const toCallerFailure = (
     case "Locked":
       return Effect.fail(failure)
     case "ErrorReply":
-      // The reply does not match its schema.
+      // The reply cannot be decoded.
       if (isInstanceOf(failure.error, HandlerCrashed)) return Effect.die(failure.error)
       tx.onResult.push(() => record(server, server.metrics.outcomes.error, 1))
       return Effect.fail(failure.error)
