@@ -263,3 +263,17 @@ it("an updated HashMap shares all but a few entries with the original, in nodes 
   assert.deepStrictEqual(unsharedEntries(old, HashMap.set(old, "key 7", -1)), [[["key 7", 7]], [["key 7", -1]]])
   assert.deepStrictEqual(unsharedEntries(HashMap.empty(), HashMap.make(["a", 1])), [[], [["a", 1]]])
 })
+
+it("a HashMap still works if it and its nodes are replaced by objects with the same prototypes and fields", () => {
+  const values: Array<unknown> = []
+  const copy = (part: any): any => {
+    if (Array.isArray(part)) return part.map(copy)
+    if (typeof part !== "object" || part === null) return part
+    if (!Internals.isHashMapPart(part)) return values.push(part) && part
+    const fields = Object.entries(part).map(([name, field]) => [name, copy(field)])
+    return Object.setPrototypeOf(Object.fromEntries(fields), Object.getPrototypeOf(part))
+  }
+  const map = HashMap.fromIterable(Array.from({ length: 500 }, (_, i) => [`key ${i}`, { i }] as const))
+  assert.deepStrictEqual(HashMap.toEntries(HashMap.remove(copy(map), "none")), HashMap.toEntries(map))
+  assert.lengthOf(values, 500)
+})

@@ -94,7 +94,7 @@ class Mutator extends DgenServer.Service<Mutator>()("Mutator", {
   }
 }) {}
 
-/** Mutates its payload and the containers of its state, returns copies of them, and replies with their sizes. */
+/** Mutates its payload, adds to the containers of its state, and replies with their sizes. */
 const mutator = Mutator.behaviour({
   init: Effect.succeed({
     count: 0,
@@ -114,15 +114,12 @@ const mutator = Mutator.behaviour({
           }, { tuid: ["callee"] })
           return DgenServer.reply(yield* Effect.orDie(call), state)
         }
-        const { map, set, tally: { value: { seen } } } = state
-        const sizes = [++state.count, set.add(n).size, map.set(n, n).size, seen.push(n)]
-        return DgenServer.reply([n, ...sizes], {
-          count: state.count,
-
-          set: new Set(set),
-          map: new Map(map),
-          tally: Option.some(new Tally({ seen: [...seen] }))
-        })
+        const count = state.count + 1
+        const set = new Set(state.set).add(n)
+        const map = new Map(state.map).set(n, n)
+        const seen = [...state.tally.value.seen, n]
+        const next = { count, set, map, tally: Option.some(new Tally({ seen })) }
+        return DgenServer.reply([n, count, set.size, map.size, seen.length], next)
       }
     )
   }
@@ -195,7 +192,7 @@ storeSuite((name, backend) => {
 
     for (const forwards of [false, true]) {
       test(
-        `a ${forwards ? "callee" : "handler"} that mutates its payload and its state applies each change once`,
+        `a ${forwards ? "callee" : "handler"} that mutates its payload applies each change once`,
         Effect.gen(function*() {
           const remote = inTenant((yield* remoteTenant).context)
           const hosted = yield* remote(Layer.build(Layer.fresh(Mutator.layerHost(mutator))))

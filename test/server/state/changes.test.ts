@@ -150,41 +150,13 @@ describe("StateCodec", () => {
     { arbitrary: { runs: byTier({ quick: 25, full: 150 }) } }
   )
 
-  it.effect("writing a list that was mutated in place fails and leaves the stored state readable", () =>
+  it.effect("a write returns a frozen list with frozen items, and leaves its argument changeable", () =>
     Effect.gen(function*() {
-      const misuses: Array<(list: Array<typeof Item.Type>) => unknown> = [
-        (list) => list.reverse(),
-        (list) => list.pop(),
-        (list) => list.push(makeItem("pushed", 0))
-      ]
-      for (const misuse of misuses) {
-        const state = makeTestState(Schema.mutable(Schema.Array(Item)))
-        misuse(yield* state.write(["a", "b", "c"].map(makeItem)))
-        const error = yield* Effect.flip(state.write([...state.value, makeItem("d", 0)]))
-        assert.include(error.message, "mutated in place")
-        assert.lengthOf(yield* state.load, 3)
-      }
-    }).pipe(Effect.provide(testLayer)))
-
-  it.effect("the stored and cached lists have equal lengths after any in-place mutation and later edit", () =>
-    Effect.gen(function*() {
-      const edits: Array<(list: Array<typeof Item.Type>, id: string) => unknown> = [0, 1, 2].flatMap((at) => [
-        (list) => list.splice(at, 1),
-        (list, id) => list.splice(at, 0, makeItem(id, 0)),
-        (list, id) => list.splice(at, 1, makeItem(id, 0)),
-        (list) => list.splice(at, 1, list[0]!),
-        (list) => list.unshift(...list.splice(at, 1))
-      ])
-      const lengths: Array<number> = []
-      for (const [misuse, edit] of edits.flatMap((a) => edits.map((b) => [a, b] as const))) {
-        const state = makeTestState(Schema.mutable(Schema.Array(Item)))
-        misuse(yield* state.write(["a", "b", "c"].map(makeItem)), "x")
-        const next = [...state.value]
-        edit(next, "y")
-        const isWritten = yield* Effect.isSuccess(state.write(next))
-        lengths.push((yield* state.load).length - (isWritten ? next.length : 3))
-      }
-      assert.isEmpty(lengths.filter((more) => more !== 0))
+      const state = makeTestState(Schema.Array(Item))
+      const items = ["a", "b", "c"].map(makeItem)
+      const written = yield* state.write(items)
+      assert.isTrue([written, ...written].every(Object.isFrozen))
+      assert.isFalse([items, ...items].some(Object.isFrozen))
     }).pipe(Effect.provide(testLayer)))
 
   it.effect("a server continues from the stored state after a handler mutates its list in place", () =>

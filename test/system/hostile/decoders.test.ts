@@ -204,8 +204,8 @@ describe("decoder fuzzing", () => {
     error: Schema.Union([Schema.Literal("no"), Schema.Uint8Array])
   }
   const replies = [
-    Replies.encode(message, Exit.succeed({ at: new Date(0), items: [1, "a"] })),
-    Replies.encode(message, Exit.fail("no")),
+    Replies.encode(message, Exit.succeed({ at: new Date(0), items: [1, "a"] })).bytes,
+    Replies.encode(message, Exit.fail("no")).bytes,
     Replies.crashed("reason"),
     Replies.stopped("reason"),
     Replies.deadLettered(3, "reason"),
@@ -216,7 +216,11 @@ describe("decoder fuzzing", () => {
   fuzzDecoder("fuzzed bytes decode to either a valid reply or a known error", 6, replies, replyShapes, (bytes) => {
     const read = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, bytes)
     if (Exit.isSuccess(read)) {
-      const again = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, Replies.encode(message, read))
+      const again = Replies.decode(
+        { definition, keys: { tuid: ["Vault"] } },
+        message,
+        Replies.encode(message, read).bytes
+      )
       assert.deepStrictEqual(again, read)
       return true
     }

@@ -1,6 +1,18 @@
 /** Tests the testing utilities: `Check`, `StrictMode` and the fault-injecting simulation. */
 import { assert, describe, it } from "@effect/vitest"
-import { Cause, DateTime, Effect, Exit, Layer, Logger, Random, Schedule, Schema, type Scope } from "effect"
+import {
+  Cause,
+  DateTime,
+  Effect,
+  Exit,
+  Layer,
+  Logger,
+  Random,
+  Schedule,
+  Schema,
+  SchemaGetter,
+  type Scope
+} from "effect"
 import { DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { Check, Simulation, StrictMode } from "effect-dgen/testing"
 import { until } from "../../server/support.ts"
@@ -83,14 +95,24 @@ describe("Check.linearizable", () => {
 
 const store = Tenant.layer(["testing"]).pipe(Layer.provide(MemoryBackend.layer))
 
-class Point extends Schema.Class<Point>("Point")({ x: Schema.Int }) {}
+class Point {
+  x: number
+  constructor(x: number) {
+    this.x = x
+  }
+}
+
+const PointFromNumber = Schema.Int.pipe(Schema.decodeTo(Schema.instanceOf(Point), {
+  decode: SchemaGetter.transform((x: number) => new Point(x)),
+  encode: SchemaGetter.transform(({ x }: Point) => x)
+}))
 
 class Inventory extends DgenServer.Service<Inventory>()("Inventory", {
   state: Schema.Struct({
     n: Schema.Int,
     list: Schema.Array(Schema.Struct({ id: Schema.String })),
-    point: Point,
-    map: Schema.ReadonlyMap(Schema.String, Schema.Int),
+    point: PointFromNumber,
+    bytes: Schema.Uint8Array,
     at: Schema.DateTimeUtc
   }),
   messages: {
@@ -103,29 +125,18 @@ class Inventory extends DgenServer.Service<Inventory>()("Inventory", {
   actions: { Act: Schema.String }
 }) {}
 
-/** In-place mutations of a state, which bypass its readonly type. */
+/** In-place mutations of the parts of a state that cannot be frozen. */
 const mutations: { readonly [mutation: string]: (state: any) => unknown } = {
-  "changing a field": (state) => state.n++,
-  "adding a field": (state) => {
-    state.more = 1
-  },
-  "deleting a field": (state) => delete state.n,
-  "pushing to an array": (state) => state.list.push({ id: "b" }),
-  "changing a field of an item": (state) => {
-    state.list[0].id = "c"
-  },
-  "changing a field of an instance": (state) => {
-    state.point.x = 7
-  },
-  "setting an entry of a map": (state) => state.map.set("a", 7)
+  "changing a byte": (state) => state.bytes[0]++,
+  "changing a field of an instance": (state) => state.point.x++
 }
 
 const inventory = Inventory.behaviour({
   init: Effect.sync(() => ({
     n: 0,
     list: [{ id: "a" }],
-    point: new Point({ x: 1 }),
-    map: new Map([["a", 1]]),
+    point: new Point(1),
+    bytes: Uint8Array.of(1),
     at: DateTime.makeUnsafe(0)
   })),
   handlers: {
@@ -183,7 +194,7 @@ describe("StrictMode state checks", () => {
   }
 
   for (const [mutation, _] of Object.entries(mutations)) {
-    it.live(`StrictMode reports a handler, action or locked handler that mutates the state by ${mutation}`, () =>
+    it.live(`StrictMode reports code that mutates the shared state by ${mutation}`, () =>
       runInStrictMode((lines) =>
         Effect.gen(function*() {
           const server = yield* startInventory
@@ -192,15 +203,17 @@ describe("StrictMode state checks", () => {
               error.message,
               new RegExp(`Inventory \\["inventory"\\]: the state passed to .*${recipient} was mutated in place`)
             )
+          assertMutationError(yield* Effect.flip(server.call("Do", mutation)), "the handler of \"Do\"")
+          assertMutationError(yield* Effect.flip(server.priorityCall("Do", mutation)), "the handler of \"Do\"")
+          assertMutationError(yield* Effect.flip(server.priorityCast("DoCast", mutation)), "the handler of \"DoCast\"")
+          assertMutationError(yield* Effect.flip(server.call("Update", mutation)), "the handler of \"Update\"")
+          // An action and a locked handler get a copy of the bytes, but share an instance of an unknown class.
+          if (mutation === "changing a byte") return
+          assertMutationError(yield* Effect.flip(server.call("Work", mutation)), "handler of \"Work\"")
           yield* server.priorityCast("Act", mutation)
           const isLogged = () =>
             lines.some((line) => line.includes("passed to the action \"Act\" was mutated in place"))
           yield* until(Effect.sync(isLogged), Boolean)
-          assertMutationError(yield* Effect.flip(server.call("Do", mutation)), "the handler of \"Do\"")
-          assertMutationError(yield* Effect.flip(server.priorityCall("Do", mutation)), "the handler of \"Do\"")
-          assertMutationError(yield* Effect.flip(server.priorityCast("DoCast", mutation)), "the handler of \"DoCast\"")
-          assertMutationError(yield* Effect.flip(server.call("Work", mutation)), "handler of \"Work\"")
-          assertMutationError(yield* Effect.flip(server.call("Update", mutation)), "the handler of \"Update\"")
         })
       ))
   }

@@ -3,21 +3,14 @@
  * item is stored under its id, with an order key by which the items sort. An unchanged item costs one reference copy
  * and one reference comparison. If items moved, all items between the first and the last change are also looked up by
  * id.
- *
- * 1. The diff is computed against the previous array, which a handler may have mutated. Not every mutation can be
- *    detected, but the written state is always readable: it has as many items as the list, each with a unique order
- *    key.
  */
-import { CodecError, type Path, Unstorable } from "../../base/encoding/codecError.ts"
+import { type CodecError, type Path, Unstorable } from "../../base/encoding/codecError.ts"
 import { assignOrderKeys, longestIncreasing } from "./fractionalIndex.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"
 import type { ComponentsDiff, ComponentsShape, ItemShape } from "./storedShape.ts"
 
 type List = ReadonlyArray<{ readonly id: string }>
-
-/** The problem that is reported when the previous value was mutated and no longer matches the store. */
-const CHANGED_IN_PLACE = "the array was mutated in place. Modify a copy instead"
 
 /** Returns the diff from the stored list to `value`. Throws `CodecError` if `value` is not a valid list. */
 export const diffList = (
@@ -33,7 +26,6 @@ export const diffList = (
   const storedItems = previous?.items ?? PersistentMap.empty
   // Comparing the elements of a frozen array is several times slower than copying it first.
   const old = [...(previous?.value ?? []) as List]
-  if (old.length !== storedItems.size) throw new CodecError(path, CHANGED_IN_PLACE)
   const { added, differing, hasMoved, removed } = compare(plan, old, storedItems, list, path)
   const orderAt = (index: number) => PersistentMap.get(storedItems, list[index].id)?.order
   const orders = assignOrderKeys(
@@ -51,57 +43,15 @@ export const diffList = (
   const hasOtherOrders = hasMoved || orders.size > added.length
   const indexes = hasOtherOrders ? [...new Set([...changedIndexes, ...orders.keys()])] : changedIndexes
   const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))
-  const usedOrderKeys = usedOrderKeysAfter(previous, removed, items)
-  if (usedOrderKeys.size !== list.length || sizeAfter(storedItems, removed, items) !== list.length) {
-    throw new CodecError(path, CHANGED_IN_PLACE)
-  }
   return {
     removed,
     items,
-    usedOrderKeys,
     buildValue: (decoded) => {
       for (let i = 0; i < indexes.length; i++) list[indexes[i]!] = decoded[i]
       return Object.freeze(list)
     }
   }
 }
-
-/**
- * Returns the number of stored items after a diff, or `undefined` if the diff is inconsistent with the store.
- */
-const sizeAfter = (
-  storedItems: PersistentMap.PersistentMap<ItemShape>,
-  removed: ComponentsDiff["removed"],
-  items: ComponentsDiff["items"]
-): number | undefined => {
-  const ids = new Set<string>()
-  let { size } = storedItems
-  for (const id of removed) {
-    if (PersistentMap.get(storedItems, id) === undefined) return undefined
-    ids.add(id)
-    size--
-  }
-  for (const { id } of items) {
-    if (PersistentMap.get(storedItems, id) === undefined) size++
-    ids.add(id)
-  }
-  return ids.size < removed.length + items.length ? undefined : size
-}
-
-const usedOrderKeysAfter = (
-  previous: ComponentsShape | undefined,
-  removed: ComponentsDiff["removed"],
-  items: ComponentsDiff["items"]
-): PersistentMap.PersistentMap<true> =>
-  PersistentMap.update<true>(previous?.usedOrderKeys ?? PersistentMap.empty, (put) => {
-    const release = (id: string) => {
-      const old = previous && PersistentMap.get(previous.items, id)
-      if (old !== undefined) put(old.order, undefined)
-    }
-    removed.forEach(release)
-    for (const { id, order } of items) if (order !== undefined) release(id)
-    for (const { order } of items) if (order !== undefined) put(order, true)
-  })
 
 /**
  * Compares the old and the new list in one pass. The pass can skip old items. A skipped item has moved if it appears

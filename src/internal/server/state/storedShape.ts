@@ -71,8 +71,6 @@ export interface ComponentsShape {
   readonly items: PersistentMap.PersistentMap<ItemShape>
   /** For a map, an upper bound on the order keys of its entries. A new entry gets a later one. */
   readonly lastOrderKey: string | undefined
-  /** For an array, the order keys of its items, so that a write can check that no two items get the same. */
-  readonly usedOrderKeys: PersistentMap.PersistentMap<true> | undefined
 }
 
 export interface ItemShape {
@@ -87,7 +85,6 @@ export interface ComponentsDiff {
   /** The items that may have changed. `order` is set if the item gets a new order key. */
   readonly items: ReadonlyArray<{ readonly id: string; readonly order: string | undefined; readonly value: unknown }>
   readonly lastOrderKey?: string | undefined
-  readonly usedOrderKeys?: PersistentMap.PersistentMap<true>
   /** Builds the new list or map from the decoded values of `items`. */
   readonly buildValue: (decoded: ReadonlyArray<unknown>) => unknown
 }
@@ -202,14 +199,7 @@ const toComponentsShape = (
       })
   )
   const { size } = stored
-  if (plan.isMap) {
-    return { kind: "components", size, value, items, lastOrderKey: inOrder.at(-1)?.order, usedOrderKeys: undefined }
-  }
-  const usedOrderKeys = PersistentMap.update<true>(
-    PersistentMap.empty,
-    (put) => inOrder.forEach(({ order }) => put(order, true))
-  )
-  return { kind: "components", size, value, items, lastOrderKey: undefined, usedOrderKeys }
+  return { kind: "components", size, value, items, lastOrderKey: plan.isMap ? inOrder.at(-1)?.order : undefined }
 }
 
 /** Returns the key-value pair for `key`, or `undefined` if the map has none. */

@@ -391,8 +391,7 @@ const writeComponents = (
   })
   const out = diff.buildValue(decoded)
   plan.check(out, path)
-  const { lastOrderKey, usedOrderKeys } = diff
-  return { kind: "components", size, value: out, items, lastOrderKey, usedOrderKeys }
+  return { kind: "components", size, value: out, items, lastOrderKey: diff.lastOrderKey }
 }
 
 /** Returns the size of an item's order key and value. */

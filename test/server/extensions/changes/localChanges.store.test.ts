@@ -42,7 +42,7 @@ const behaviour = List.behaviour({
     Drop: (at, state) => DgenServer.reply(undefined, { ...state, items: state.items.toSpliced(at, 1).reverse() }),
     Write: (length, state) => DgenServer.reply(undefined, { ...state, text: "x".repeat(length) }),
     Mutate: (n, state) => {
-      // Strict mode freezes the state.
+      // The state is frozen, so an assignment would throw.
       Reflect.set(state.items[0]!, "n", n)
       return DgenServer.reply(undefined, state)
     },

@@ -6,7 +6,7 @@ import { backgroundStep, race } from "../../../support/races.ts"
 
 class Tally extends DgenServer.Service<Tally>()("Tally", {
   hosted: true,
-  state: Schema.Struct({ count: Schema.Int }),
+  state: Schema.Struct({ count: Schema.Uint8Array }),
   messages: {
     Add: DgenServer.call({ success: Schema.Int, transactional: true }),
     Spoil: DgenServer.call({ transactional: true })
@@ -14,10 +14,10 @@ class Tally extends DgenServer.Service<Tally>()("Tally", {
 }) {}
 
 const tally = Tally.behaviour({
-  init: Effect.succeed({ count: 0 }),
+  init: Effect.succeed({ count: Uint8Array.of(0) }),
   handlers: {
-    Add: (_, { count }) => DgenServer.reply(count + 1, { count: count + 1 }),
-    Spoil: (_, state) => Effect.die(Object.assign(state, { count: 100 }))
+    Add: (_, { count }) => DgenServer.reply(count[0]! + 1, { count: count.map((n) => n + 1) }),
+    Spoil: (_, state) => Effect.die(state.count[0] = 100)
   }
 })
 

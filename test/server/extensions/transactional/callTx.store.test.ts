@@ -37,14 +37,14 @@ storeSuite((name, backend) => {
     gen("a call does not see what a crashed turn of the host has changed in place", function*() {
       class Box extends DgenServer.Service<Box>()("Box", {
         hosted: true,
-        state: Schema.Struct({ count: Schema.mutableKey(Schema.Int) }),
+        state: Schema.Struct({ count: Schema.Uint8Array }),
         messages: { Add: DgenServer.call({ success: Schema.Int, transactional: true }), Crash: DgenServer.call() }
       }) {}
       const box = Box.behaviour({
-        init: Effect.sync(() => ({ count: 0 })),
+        init: Effect.sync(() => ({ count: Uint8Array.of(0) })),
         handlers: {
-          Add: (_, { count }) => DgenServer.reply(count + 1, { count: count + 1 }),
-          Crash: (_, state) => Effect.die(state.count = 50)
+          Add: (_, { count }) => DgenServer.reply(count[0]! + 1, { count: count.map((n) => n + 1) }),
+          Crash: (_, state) => Effect.die(state.count[0] = 50)
         }
       })
       yield* Layer.build(Box.layerHost(box, { deadLetterThreshold: 1 }))

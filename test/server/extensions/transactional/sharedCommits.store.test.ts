@@ -94,14 +94,14 @@ storeSuite((name, backend) => {
     gen("a member whose callee changes its state in place and crashes damages no other member's state", function*() {
       class Box extends DgenServer.Service<Box>()("Box", {
         hosted: true,
-        state: Schema.Struct({ count: Schema.mutableKey(Schema.Int) }),
+        state: Schema.Struct({ count: Schema.Uint8Array }),
         messages: { Add: DgenServer.call({ payload: Schema.Boolean, success: Schema.Int, transactional: true }) }
       }) {}
       const box = Box.behaviour({
-        init: Effect.sync(() => ({ count: 0 })),
+        init: Effect.sync(() => ({ count: Uint8Array.of(0) })),
         handlers: {
-          Add: (crashes, state) =>
-            crashes ? Effect.die(state.count = 50) : DgenServer.reply(state.count + 1, { count: state.count + 1 })
+          Add: (crashes, { count }) =>
+            crashes ? Effect.die(count[0] = 50) : DgenServer.reply(count[0]! + 1, { count: count.map((n) => n + 1) })
         }
       })
       const process = yield* makeProcess
