@@ -354,7 +354,7 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  * - In a list whose items have no `id`, unknown fields stay with the item that has the same content or, failing that,
  *   the same index.
  *
- * Never mutate a state in place. A server compares parts by reference and treats an identical object as unchanged. To
+ * A server compares parts by reference and treats an identical object as unchanged, so it freezes the state. To
  * keep writes small, a handler should replace only the parts that change and reuse the other objects.
  *
  * @since 0.1.0

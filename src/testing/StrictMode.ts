@@ -4,9 +4,9 @@
  * covers `Tenant.transact` and server handlers, whose results are written by their transactions. For a queued message, it
  * counts as a crash of the handler.
  *
- * Strict mode also freezes the states passed to handlers, actions and locked handlers. Code that mutates a state in
- * place dies with `StateChanged`, because the mutation would be lost. Maps, byte arrays and class instances cannot be
- * frozen, so they are compared with their earlier contents instead.
+ * A server's state is frozen in every mode, except for its byte arrays and the instances of classes that are not schema
+ * classes. Strict mode compares those with their earlier contents. Code that has mutated one in place dies with
+ * `DgenServer.StateChanged`, because the mutation would be lost.
  *
  * A workflow's execution ends with a defect if its function awaits a promise or a callback outside an activity.
  * It also does if it uses the name of an activity or a sleep twice, as in a loop or with `Effect.retry` around an activity.

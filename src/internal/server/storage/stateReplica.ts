@@ -3,7 +3,7 @@
  * the state's stored rows, in memory. The transactions of the same tenant layer hand it their writes, from which it
  * computes the rows of the next version.
  *
- * It holds bytes and not the server's cached state, for two reasons. A subscriber or a handler could mutate that value.
+ * It holds bytes and not the server's cached state, for two reasons. That value is frozen, and a subscriber may change its own.
  * And the cache of a busy server is usually ahead of the version that a subscription has read, or behind it.
  *
  * Owner: the feed that loads the state for its subscribers, one load after another (`store/watches/feed.ts`).
