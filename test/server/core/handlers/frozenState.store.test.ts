@@ -98,7 +98,7 @@ type Code = (state: any, payload: any) => any
 /** Starts a server whose handlers run the functions in `code`, which a test can replace. */
 const startShop = Effect.fnUntraced(function*(tuid: string, options: { size?: number; cache?: boolean } = {}) {
   const keep: Code = (state) => DgenServer.reply(undefined, { ...state, count: state.count + 1 })
-  const code = { pure: keep, locked: keep, action: (_: { readonly state: any }): unknown => undefined }
+  const code = { pure: keep, locked: keep, action: (context: { readonly state: any }): unknown => context }
   const behaviour = Shop.behaviour({
     init: Effect.sync(() => makeState(options.size)),
     handlers: {
