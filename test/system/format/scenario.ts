@@ -7,6 +7,8 @@ import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workfl
 import { ElementSchema } from "../../../src/internal/base/encoding/tuple/schema.ts"
 import { CancelCounts, CancelledJobs } from "../../../src/internal/jobs/storage/cancelHints.ts"
 import { FailingJobs } from "../../../src/internal/jobs/storage/failingJobs.ts"
+import { makeIndexVersion } from "../../../src/internal/server/definition/indexes.ts"
+import { ChangedFunctions } from "../../../src/internal/server/features/indexes/changedFunctions.ts"
 import { countDroppedCast } from "../../../src/internal/server/storage/idempotency/droppedCasts.ts"
 import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
@@ -184,6 +186,14 @@ const Exports = Jobs.make("exports", { data, leaseTimeout: "1 hour" })
 
 export const accept = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
 
+/** A host with a changed index function would also change the entries. This is its finding alone. */
+const reportChangedIndex = withAttempt((tx) =>
+  Effect.sync(() => {
+    const { id } = makeIndexVersion("first", 1, false)
+    ChangedFunctions.in(tx.prefix, ["Order", id]).set(tx, [], [["ada"], tx.timeMillis])
+  })
+)
+
 const jobs = Effect.gen(function*() {
   yield* transact(Effect.all([Emails.setLeaseTimeout("1 hour"), Reports.setLeaseTimeout("1 hour")]))
   yield* transact(Emails.add("finished", "hello"))
@@ -207,7 +217,7 @@ const jobs = Effect.gen(function*() {
   yield* transact(
     Effect.all([Emails.fail(yield* accept(Emails), "refused"), dropCast, markAsFailing, leaveCancelHints])
   )
-  yield* transact(Emails.add("running", "hello"))
+  yield* transact(Effect.all([Emails.add("running", "hello"), reportChangedIndex]))
   yield* accept(Emails)
   yield* transact(Emails.resubmit("running", { data: "again" }))
   yield* transact(Emails.add("large", LARGE, { priority: 5, onEnd: Order.continuation("Ended", { tuid: ["ada"] }) }))

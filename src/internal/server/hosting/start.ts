@@ -37,6 +37,7 @@ import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registri
 import { leaveRetentionToHosts, startEventMaintenance } from "../features/events/maintenance.ts"
 import { serverRemovals } from "../features/events/nextRemovals.ts"
 import { registerHostIndexes, startBackfills } from "../features/indexes/backfill.ts"
+import { startIndexComparison } from "../features/indexes/changedFunctions.ts"
 import { acquireOutboxWorker } from "../features/outbox/worker.ts"
 import { publishManifest } from "../storage/manifest.ts"
 import { getMessageReceiver } from "../storage/messageFields.ts"
@@ -126,6 +127,7 @@ export const startHost = Effect.fnUntraced(
     ensureRemovalGauge(tenant, serverRemovals)
     yield* Scope.provide(startEventMaintenance(tenant, definition), hostScope)
     yield* Scope.provide(startBackfills(tenant, definition), hostScope)
+    yield* Scope.provide(startIndexComparison(tenant, definition), hostScope)
     // Stop the host and the outbox worker, which runs durable actions, concurrently, to share one grace period.
     yield* Effect.uninterruptibleMask((restore) =>
       Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {

@@ -72,8 +72,7 @@ const checkState = Effect.fnUntraced(
       }
       // If the index is not active or has not indexed this server yet, its entries will be computed anyway.
       if (!indexed.includes(index.id) || !Indexes.isActive(catalog, index.id)) continue
-      const stored = yield* new Indexes.ServerEntries(tx, keys, index.id).read({ snapshot: true })
-      if (stored.size === computed.success.size && [...computed.success].every((key) => stored.has(key))) continue
+      if (yield* new Indexes.ServerEntries(tx, keys, index.id).hasExactly(computed.success)) continue
       const cause =
         `the function of the index "${index.name}" returns other keys than version ${index.version} has stored`
       problems.push(problem("index", cause))

@@ -146,6 +146,14 @@ export class ServerEntries {
     )
   }
 
+  /** Returns whether the server has an entry for each of these keys, and for no other. It adds no read conflict. */
+  hasExactly(keys: ReadonlySet<PackedKey>): Effect.Effect<boolean> {
+    return Effect.mapEager(
+      this.read({ snapshot: true }),
+      (stored) => stored.size === keys.size && [...keys].every((key) => stored.has(key))
+    )
+  }
+
   add(key: PackedKey, rank: number): void {
     for (const row of [this.entryKey(key), this.storedKey(key)]) this.#tx.set(row, Rank.encode(rank))
   }

@@ -25,6 +25,7 @@ import * as Spaces from "../../../queue/spaces.ts"
 import * as Events from "../../../server/features/events/layout.ts"
 import * as Projections from "../../../server/features/events/projectionRows.ts"
 import * as History from "../../../server/features/history/storage.ts"
+import * as ChangedIndexes from "../../../server/features/indexes/changedFunctions.ts"
 import * as Indexes from "../../../server/features/indexes/storage.ts"
 import * as Outboxes from "../../../server/features/outbox/layout.ts"
 import * as Membership from "../../../server/hosting/membership.ts"
@@ -82,6 +83,7 @@ export const TABLES = tablesOf([
   Manifest,
   MessageFields,
   Indexes,
+  ChangedIndexes,
   Events,
   Projections,
   Membership,
