@@ -95,7 +95,7 @@ export interface LayerOptions {
    * - Once no process registers the workflow, other processes remove its executions after that time.
    * - A child stays for as long as a parent is unfinished, or had failed before the child ended and can still be
    *   retried.
-   * - An unfinished execution never expires.
+   * - An unfinished execution never expires. Nor does one in `Admin.workflows.unsettled`, until an operator settles it.
    */
   readonly retention?: Duration.Input | undefined
   /**
@@ -630,8 +630,8 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * - A request, or a job that was requeued: it has new keys of {@link idempotencyKey}, so the provider acts again.
  * - An automatic retry of the job that started the old one: it has the same keys, so the provider ignores its requests.
  *
- * Fails with `OperationRefused`, and changes nothing, if the execution or one of those children has not finished, or an
- * unfinished parent has not received the result.
+ * Fails with `OperationRefused`, and changes nothing, if the execution or one of those children has not finished or is in
+ * `Admin.workflows.unsettled`, or if an unfinished parent has not received the result.
  *
  * **Example** (Starting a key again)
  *
@@ -872,7 +872,8 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  * - `compensate` succeeds, but is not final. For example, the provider accepts a refund, which fails days later. The
  *   engine does not notice that, so handle the provider's webhook for it.
  * - The execution succeeds, for example after it has caught `NoAnswer`, or after the request has lost a race. A success
- *   undoes nothing, and logs a warning for such a request. So fall back only after a refusal, and never race payments.
+ *   undoes nothing, and is listed in `Admin.workflows.unsettled` with such a request. So fall back only after a refusal,
+ *   and never race payments.
  *
  * Each call needs its own `name`, also another try after a refusal. A reused name stops the execution. A call inside an
  * activity or a compensation is a defect, and so is an invalid or unknown option.

@@ -12,8 +12,8 @@ import { read } from "./documents.ts"
 export const PAGE = "docs/operations/workflow-repairs.md"
 
 /** Returns the commands of a section in their order: those of its listings, and those in its text that name an execution. */
-export const commandsOf = (heading: string): ReadonlyArray<string> => {
-  const section = read(PAGE).split(/^## /m).find((text) => text.startsWith(`${heading}\n`))
+export const commandsOf = (heading: string, page = PAGE): ReadonlyArray<string> => {
+  const section = read(page).split(/^## /m).find((text) => text.startsWith(`${heading}\n`))
   assert.isDefined(section, `the page has no section "${heading}"`)
   return Array.from(
     section.matchAll(/^npx effect-dgen (.+?)(?: --store .*)?$|`(workflows [\w-]+ WORKFLOW EXECUTION_ID[^`]*)`/gm),

@@ -48,7 +48,8 @@ const makeShop = () => {
           shop.refundKeys.add(key)
         }),
       retry: Schedule.recurs(0),
-      timeout: "1 hour"
+      timeout: "1 hour",
+      settleTime: "1 second"
     })
   )
   return Object.assign(shop, { pay })
@@ -56,43 +57,47 @@ const makeShop = () => {
 
 type World = ReturnType<typeof makeShop> & Pick<ReturnType<typeof makeStore>, "cli">
 
-const [GIVE_UP, TERMINATE, GET, INTERRUPT] = commandsOf("Settle by hand") as [string, string, string, string]
+const [LIST, GET, SETTLE] = commandsOf("Settle by hand") as [string, string, string]
+const [GIVE_UP] = commandsOf("Give up a failed compensation") as [string]
 const [RESUME, RESUME_BY_FORCE] = commandsOf("Resume a compensation after twelve hours") as [string, string]
-const [INTERRUPT_UNSAFE, TERMINATE_LISTING] = commandsOf("Terminate an execution") as [string, string]
+const [INTERRUPT_UNSAFE, TERMINATE] = commandsOf("Terminate an execution") as [string, string]
 
 const keysIn = (output: string) => Array.from(output.matchAll(/"charge" with the key ([^\s,]+)/g), ([, key]) => key!)
 
 const untilEnded = ({ cli }: World, get: string) =>
   until(cli(get), (text) => /^status +(succeeded|failed|interrupted)/m.test(text))
 
-/** Takes the fifth step for the execution that `shown` describes. */
-const endChildren = (world: World, shown: string): Effect.Effect<void, unknown, any> =>
-  Effect.forEach(
-    shown.matchAll(/ child +(\w+ [0-9a-f]{32})/g),
-    Effect.fnUntraced(function*([, child]) {
-      const [interrupt, get] = [INTERRUPT, GET].map((command) => command.replace("WORKFLOW EXECUTION_ID", child!))
-      yield* world.cli(interrupt!)
-      yield* endChildren(world, yield* untilEnded(world, get!))
-    }),
-    { discard: true }
-  )
+const READY = "no known work is unfinished"
 
-/** Takes the page's steps, and returns the execution's status. */
+/** Takes the first step. The work of an order that has not shipped is ended, because it would wait forever. */
+const untilReady = Effect.fnUntraced(function*(world: World) {
+  const shown = yield* untilEnded(world, GET)
+  for (const arrive of world.underWay.splice(0)) arrive()
+  for (const [, child] of shown.matchAll(/^unfinished +child (\w+ \w+)/gm)) {
+    yield* world.cli(`workflows interrupt ${child}`)
+  }
+  // Without a listed request, the tools would wait for five minutes.
+  if (keysIn(shown).length === 0) yield* skipHours(1)
+  return yield* until(world.cli(GET), (text) => text.includes(READY))
+})
+
+/** Runs the command, takes the page's steps, and returns the execution's status. */
 const settleByHand = Effect.fnUntraced(function*(world: World, command: string) {
-  const { cli, paid, refund, underWay } = world
+  const { cli, paid, refund } = world
   const output = yield* cli(command)
   assert.include(output, `${PAGE}#settle-by-hand`)
-  const keys = keysIn(output)
-  const shown = yield* untilEnded(world, GET)
-  assert.deepStrictEqual(keysIn(shown.match(/^not undone .*/gm)!.join()), keys)
+  assert.notInclude(output, READY)
+  assert.match(yield* cli(LIST), /^Order /m)
+  const shown = yield* untilReady(world)
   const status = /^status +(\w+)/m.exec(shown)![1]
-  if (status === "succeeded") return status
-  assert.match(output, /work that was in progress.*shipped and is not recalled, undo nothing.*check each child/s)
-  for (const arrive of underWay.splice(0)) arrive()
-  if (world.hasShipped) return status
-  yield* endChildren(world, shown)
-  for (const key of keys) if (paid.get(key) === 100) refund(key)
-  if (/ take +1 +succeeded/.test(shown) && !/ return +1 +succeeded/.test(shown)) world.stock++
+  assert.deepStrictEqual(keysIn(shown), status === "succeeded" ? [] : keysIn(output))
+  if (status !== "succeeded" && !world.hasShipped) {
+    assert.match(shown, /^by hand .*whether the order has shipped/m)
+    for (const key of keysIn(shown)) if (paid.get(key) === 100) refund(key)
+    if (/ take +1 +succeeded/.test(shown) && !/ return +1 +succeeded/.test(shown)) world.stock++
+  }
+  yield* cli(SETTLE)
+  assert.notMatch(yield* cli(LIST), /^Order /m)
   return status
 })
 
@@ -122,8 +127,7 @@ for (const [state, answer] of [["has failed for good", "rejected"], ["is still u
       yield* start(() => Effect.andThen(world.pay, soldOut))
       yield* untilShown(world, /^problem .*the compensation of "charge"/m)
       assert.include((yield* Effect.flip(world.cli(TERMINATE))).message, "workflows give-up")
-      const command = answer === "rejected" ? commandsOf("Give up a failed compensation")[0]! : GIVE_UP
-      assert.strictEqual(yield* settleByHand(world, command), "failed")
+      assert.strictEqual(yield* settleByHand(world, GIVE_UP), "failed")
       assertSettled(world)
     })
   )
@@ -154,7 +158,7 @@ test(
     yield* Effect.andThen(untilShown(world, /^waits for/m), stop)
     yield* Effect.andThen(start(() => wait("audit")), world.cli("workflows interrupt Order a"))
     yield* untilShown(world, /^problem .*workflows terminate/m)
-    assert.strictEqual(yield* settleByHand(world, TERMINATE_LISTING), "interrupted")
+    assert.strictEqual(yield* settleByHand(world, TERMINATE), "interrupted")
     assertSettled(world)
   })
 )

@@ -5,13 +5,16 @@ import { Deployment, DgenWorkflow } from "effect-dgen"
 import { until, untilTrue } from "../support/until.ts"
 import { markdownBlocks } from "./documents.ts"
 import { importCode } from "./importCode.ts"
-import { commandsOf, deploy, makeStore, PAGE } from "./repairsPage.ts"
+import { commandsOf, deploy, makeStore } from "./repairsPage.ts"
+
+const PAGE = "docs/operations/wrong-results.md"
 
 const listings = markdownBlocks(PAGE).filter(({ info, language }) => language === "ts" && info === "wrongPrice")
 const code = listings.map((block) => block.code).join("").split("const test =")[0]!
 
 const [PAUSE, LIST_SUSPENDED, LIST_RUNNING, LIST_STOPPED, GET, RESUME] = commandsOf(
-  "Correct a wrong result with a patch"
+  "Correct a wrong result with a patch",
+  PAGE
 ) as [string, string, string, string, string, string]
 
 type Cli = ReturnType<typeof makeStore>["cli"]

@@ -12,7 +12,7 @@ import { until } from "../../support/until.ts"
 import { run } from "./run.ts"
 import { subcommandsOf } from "./subcommands.ts"
 
-const guide = ["troubleshooting.md", "workflow-repairs.md"]
+const guide = ["troubleshooting.md", "workflow-repairs.md", "wrong-results.md"]
   .map((page) => readText(path.join(import.meta.dirname, "../../../docs/operations", page)))
   .join("\n")
 

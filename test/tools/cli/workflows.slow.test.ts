@@ -290,6 +290,13 @@ it.live("the CLI asks before it terminates or forces a resume, and prints the ke
     assert.include(yield* cli("terminate", "--yes"), `terminated. Not undone: ${request}.`)
     const shown = yield* until(cli("get"), (text) => /status +interrupted, terminated by an operator/.test(text))
     assert.include(shown, request)
-    assert.match(shown, /by hand .*Other steps and finalizers may need work by hand too/)
+    assert.match(
+      shown,
+      /progress +a request can still arrive until.*\nnot seen +jobs, messages.*\nby hand +Undo nothing yet/
+    )
+    assert.include(yield* cliFor(filename)("workflows", "unsettled"), `"charge" with the key ${keys[0]}`)
+    assert.include((yield* Effect.flip(cli("settle", "--yes"))).message, "cannot be settled yet")
+    assert.include((yield* Effect.flip(cli("remove", "--yes"))).message, "`workflows settle`")
+    assert.include(yield* cli("settle", "--force", "--yes"), "settled.")
   }).pipe(application(filename, () => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))))
 })

@@ -5,7 +5,8 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 /**
  * The error of `DgenWorkflow.compensable` if the provider has neither confirmed nor refused the request. The request may
  * have taken effect. Add this class to the workflow's `error` schema, and let the execution fail: the compensation then
- * looks the request up, and undoes it. An execution that catches this error and succeeds undoes nothing.
+ * looks the request up, and undoes it. An execution that catches this error and succeeds undoes nothing, and is
+ * listed in `Admin.workflows.unsettled`.
  *
  * - `request` is the `name` that was passed to `compensable`.
  * - `key` is the idempotency key that `send` has received.

@@ -133,8 +133,11 @@ const READY = "no known work is unfinished"
 
 const describeProgress = (state: Layout.State, search: Search, arrivesUntil: DateTime.Utc | undefined): string => {
   if (!Layout.isFinished(state)) return "the execution has not ended"
-  if (search.unfinished.length > 0) return "work that it has started is unfinished"
-  if (arrivesUntil !== undefined) return `a request can still arrive until ${formatTime(arrivesUntil)}`
+  const reasons = [
+    ...search.unfinished.length > 0 ? ["work that it has started is unfinished"] : [],
+    ...arrivesUntil === undefined ? [] : [`a request can still arrive until ${formatTime(arrivesUntil)}`]
+  ]
+  if (reasons.length > 0) return reasons.join(", and ")
   return search.isTruncated ? "it has started more work than the tools can examine, so check the rest yourself" : READY
 }
 
@@ -142,8 +145,14 @@ const UNSEEN_WORK = "jobs, messages, executions of startTx, removed children, an
 
 const PROCEDURE = "The steps are in docs/operations/workflow-repairs.md#settle-by-hand."
 
-const adviceFor = (state: Layout.State, left: LeftInEffect, mustWait: boolean): string => {
-  if (mustWait) return `Undo nothing yet. \`workflows get\` says when you can begin. ${PROCEDURE}`
+const adviceToWait = ({ unfinished }: Search): string =>
+  [
+    "Undo nothing yet. `workflows get` says when you can begin.",
+    ...unfinished.length > 0 ? ["If the order has already shipped, end the unfinished work that would refund it."] : [],
+    PROCEDURE
+  ].join(" ")
+
+const adviceFor = (state: Layout.State, left: LeftInEffect): string => {
   const hasSucceeded = state.status === "succeeded"
   const hasWork = left.requests.length + left.cutOff.length > 0
   const undo = hasSucceeded
@@ -193,6 +202,7 @@ export const readUnsettled = Effect.fnUntraced(function*(
   const progress = describeProgress(state, search, arrivesUntil)
   const settledMillis = record === undefined ? decisions?.settledAt : undefined
   const mustWait = !Layout.isFinished(state) || search.unfinished.length > 0 || arrivesUntil !== undefined
+  const advice = mustWait ? adviceToWait(search) : adviceFor(state, left)
   return {
     ...sanitize(left),
     unfinished: search.unfinished,
@@ -200,7 +210,7 @@ export const readUnsettled = Effect.fnUntraced(function*(
     isReady: progress === READY,
     progress,
     settledAt: settledMillis === undefined ? undefined : toDateTime(settledMillis),
-    advice: settledMillis === undefined ? adviceFor(state, left, mustWait) : SETTLED
+    advice: settledMillis === undefined ? advice : SETTLED
   }
 })
 
