@@ -27,7 +27,7 @@ import { WebCrypto } from "effect/crypto/WebCrypto"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Base64Url from "effect/encoding/Base64Url"
-import { dual } from "effect/Function"
+import { dual, flow } from "effect/Function"
 import * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
 import * as HttpApiGroup from "effect/http-api/HttpApiGroup"
 import * as HttpApiMiddleware from "effect/http-api/HttpApiMiddleware"
@@ -160,6 +160,9 @@ interface Options<
    * The schema of the address that a request contains, and the function that converts the address to a tuid. `toTuid`
    * can return an effect that uses the services of the authorization middleware, for example to restrict each user to
    * their own servers. Effect's HTTP router limits an address to 100 characters, unless you raise `maxParamLength`.
+   *
+   * In a URL, an address must be written as the schema encodes it, such as `7` and not `07`. Any other spelling fails with
+   * `InvalidTuid` (status 400). A public group requires that only of numbers.
    */
   readonly tuid: {
     readonly schema: Address
@@ -187,10 +190,12 @@ interface Options<
    */
   readonly fromRequest?: Sources | undefined
   /**
-   * Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. Without
-   * this option, the group ignores an `Idempotency-Key` header, and logs a warning for the first message that has one.
+   * Computes a request's idempotency key. Requests with the same key take effect once and get the same reply.
+   *
+   * Without this option, a message with an `Idempotency-Key` header fails with `InvalidOption` (status 400), and is not
+   * sent. With `"ignore"`, the group accepts that header, and each request takes effect.
    */
-  readonly idempotencyKey?: IdempotencyKeyFn<Address["Type"], R> | undefined
+  readonly idempotencyKey?: IdempotencyKeyFn<Address["Type"], R> | "ignore" | undefined
   /** Timeout for the reply to a call, and for reading a view. Default: 5 seconds. */
   readonly timeout?: Duration.Input | undefined
   /** The `timeToLive` of each call and cast. An expired call fails with `MessageExpired`. Default: none. */
@@ -452,7 +457,8 @@ export const follow: {
 
 /**
  * Sends an `Idempotency-Key` header with the request of a derived HTTP or RPC client. Apply it to one call, with or without
- * its retries: every request of the effect gets the same key. The group must have the option `idempotencyKey`.
+ * its retries: every request of the effect gets the same key. A group without the option `idempotencyKey` refuses such
+ * a message with `InvalidOption`.
  *
  * **Example** (Retrying a call safely)
  *
@@ -673,8 +679,11 @@ export const toHttpApiGroup = <
   requireDistinct(group, "messages have the path", posts.map(({ path }) => path))
   requireDistinct(group, "views have the path", gets.map(({ path }) => path))
   requireDistinct(group, "endpoints have the name", [...posts, ...gets].map(({ identifier }) => identifier))
+  const describeOperation = Predicate.isFunction(options.idempotencyKey)
+    ? withRetryAfter
+    : flow(withRetryAfter, withoutKeyHeader)
   return [...posts, ...gets].reduce((result, plain) => {
-    const endpoint = plain.annotate(OpenApi.Transform, withRetryAfter)
+    const endpoint = plain.annotate(OpenApi.Transform, describeOperation)
     if (options.authorization === PUBLIC) return result.add(endpoint.middleware(HttpGuard).middleware(OriginGuard))
     // The guard repeats the authorization of a subscription, so there it is the outer middleware. Elsewhere it is the
     // inner one, so that it reads only the bodies of authorized requests.
@@ -695,12 +704,19 @@ const makeEndpoint = ({ invalid, options }: ResolvedGroup, message: ExposedMessa
   const reply = SchemaAST.isVoid(success.ast) ? HttpApiSchema.NoContent : success
   return HttpApiEndpoint.post(exposure.tag, `/${exposure.tag.toLowerCase()}/:tuid`, {
     params: { tuid: options.tuid.schema },
-    ...(options.idempotencyKey === undefined ? {} : { headers: IdempotencyKeyHeaders }),
+    // A client sends its key even to a group that refuses it, so that it does not repeat a request unprotected.
+    headers: IdempotencyKeyHeaders,
     ...(payload === undefined ? {} : { payload }),
     success: isCall ? reply : HttpApiSchema.Accepted,
     error: isCall ? [...callErrors, ...declaredErrors(error)] : castErrors
   } as any).annotate(Exposed, exposure) as any
 }
+
+/** Removes the `Idempotency-Key` header from an OpenAPI operation. */
+const withoutKeyHeader = (operation: Record<string, any>): Record<string, any> => ({
+  ...operation,
+  parameters: operation["parameters"].filter(({ name }: { readonly name: string }) => name !== "idempotency-key")
+})
 
 /** The statuses whose responses can have a `Retry-After` header. */
 const RETRY_AFTER_STATUSES = ["429", "503"]

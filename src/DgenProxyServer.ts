@@ -35,6 +35,7 @@ import { forward, type IncomingRequest, type Serving } from "./internal/adapters
 import { httpMiddleware, originMiddleware } from "./internal/adapters/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/adapters/proxy/server/rpcMiddleware.ts"
 import { withShutdownSignal } from "./internal/adapters/proxy/server/shutdown.ts"
+import { requireOneSpelling } from "./internal/adapters/proxy/server/spelling.ts"
 import { CurrentAdmission, subscribe } from "./internal/adapters/proxy/server/subscriptions.ts"
 import { toRpcStream, toServerSentEvents } from "./internal/adapters/proxy/server/transports.ts"
 import { compileViews, openView, readView, requireSameViews } from "./internal/adapters/proxy/server/views.ts"
@@ -174,8 +175,7 @@ const makeServing = (service: ServedDefinition<string, any, unknown>) =>
     Effect.map(Effect.context<Tenant>(), (context): Serving => ({
       service: service as unknown as Serving["service"],
       tenant: Context.pick(CurrentTenant)(context),
-      openSubscriptions: new Map(),
-      warnedGroups: new Set()
+      openSubscriptions: new Map()
     })),
     // The tenant layer closes next, which would fail the subscriptions.
     ({ openSubscriptions }) =>
@@ -367,6 +367,7 @@ export const layerHttpApi = <
         }
         if (exposure.view !== undefined) declared.add(exposure.tag)
         if (exposure.event !== undefined) hasEvents = true
+        const checkSpelling = requireOneSpelling(endpoint, exposure)
         handlers = handlers.handle(endpoint.identifier, ({ params, payload, query, request: { headers } }: any) => {
           const cursor = cursorOfHttpRequest(headers, query)
           const incoming = {
@@ -377,7 +378,10 @@ export const layerHttpApi = <
             from: query?.from,
             headers
           }
-          return handle(serving, exposure, incoming, functions, toServerSentEvents)
+          return Effect.flatMap(
+            checkSpelling(params.tuid),
+            () => handle(serving, exposure, incoming, functions, toServerSentEvents) as Effect.Effect<unknown, unknown>
+          )
         })
       }
       requireSameViews(subject, declared, functions.views)

@@ -251,15 +251,12 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
         const responses = yield* Effect.forEach(["a", "b", "a"], (key) => post("/full/push/keys", { key }))
         assert.deepStrictEqual(responses.map(({ status }) => status), [202, 429, 202])
       }))
-    it.effect("a group without the option idempotencyKey warns once that it ignores the header", () =>
+    it.effect("a group without the option idempotencyKey answers the header with 400, and names the choices", () =>
       Effect.gen(function*() {
-        const warnings = Effect.map(LogLines, (lines) => lines.filter((line) => line.includes("ignores that header")))
-        yield* post("/siblings/ask/ignored")
-        yield* post("/accounts/notes/ignored", { key: "a" })
-        assert.deepStrictEqual(yield* warnings, [])
-        for (const key of ["a", "b"]) assert.strictEqual((yield* post("/siblings/ask/ignored", { key })).status, 204)
-        assert.lengthOf(yield* warnings, 1)
-        assert.match((yield* warnings)[0]!, /Sibling\.Ask.*the option idempotencyKey/)
+        const { body, status } = yield* post("/siblings/ask/refused", { key: "a" })
+        assert.deepStrictEqual([status, body._tag, body.option], [400, "InvalidOption", "Idempotency-Key"])
+        assert.match(body.problem, /option idempotencyKey.*idempotencyKeyFromHeader.*"ignore"/)
+        assert.strictEqual((yield* post("/siblings/ask/refused")).status, 204)
       }))
     it.effect("an Idempotency-Key is scoped to its user", () =>
       Effect.gen(function*() {

@@ -69,7 +69,7 @@ const invalidOptions: ReadonlyArray<readonly [title: string, options: unknown, p
   [
     "an idempotencyKey that is not a function",
     { ...validOptions, idempotencyKey: "header" },
-    /idempotencyKey must be a function, not header/
+    /idempotencyKey must be a function or "ignore", not header/
   ],
   [
     "a misspelt fromRequest, which would leave its field to the client",

@@ -145,7 +145,7 @@ const payloadTooLarge = withStatus(413, Errors.PayloadTooLarge, "The request bod
 export const castErrors = [
   withStatus(400, Errors.InvalidPayload, "The payload does not match its schema."),
   invalidAddress,
-  withStatus(400, Errors.InvalidOption, "The idempotency key is invalid."),
+  withStatus(400, Errors.InvalidOption, "The idempotency key is invalid, or the endpoint does not support one."),
   payloadTooLarge,
   withStatus(429, Errors.QueueFull, "The server's queue is full."),
   internalError,

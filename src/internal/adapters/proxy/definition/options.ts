@@ -53,7 +53,10 @@ export interface Exposure {
   readonly completePayload?: ((request: Request) => Effect.Effect<unknown, never, any>) | undefined
   readonly idempotencyKey:
     | ((request: Request<any>) => string | undefined | Effect.Effect<string | undefined, never, any>)
+    | typeof IGNORE_HEADER
     | undefined
+  /** Whether the group has no authorization. */
+  readonly isPublic: boolean
   readonly limits: Limits
 }
 
@@ -142,6 +145,9 @@ export const PATH_SEGMENT = /^[\w-]+$/
 /** The value of `authorization` that allows all requests. */
 export const PUBLIC = "public"
 
+/** The value of `idempotencyKey` with which a group accepts the header `Idempotency-Key`, and ignores it. */
+export const IGNORE_HEADER = "ignore"
+
 /**
  * Returns the definition's name and its exposed messages. Throws a `TypeError` for invalid options. `middlewareTypeId`
  * identifies the kind of middleware that `authorization` must be.
@@ -168,7 +174,8 @@ export const resolveGroup = (
   const tags = options.messages ?? defaultTags
   if (!Array.isArray(tags)) throw invalid(`messages must be an array of tags, not ${formatArgument(tags)}`)
   const { fromRequest = {}, idempotencyKey, tuid: { toTuid } } = options
-  const expose: ResolvedGroup["expose"] = (tag, kind) => ({ server: name, tag, kind, toTuid, idempotencyKey, limits })
+  const shared = { server: name, toTuid, idempotencyKey, isPublic: options.authorization === PUBLIC, limits }
+  const expose: ResolvedGroup["expose"] = (tag, kind) => ({ ...shared, tag, kind })
   validateSources(fromRequest, tags.map((tag) => (messages[tag] as Call<any, any, any>)?.payload), invalid)
   return {
     server: name,
@@ -203,8 +210,8 @@ const validateAccessOptions = (
   if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
     throw invalid(`tuid must be an object with a schema and a toTuid function, not ${formatArgument(tuid)}`)
   }
-  if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) {
-    throw invalid(`idempotencyKey must be a function, not ${formatArgument(idempotencyKey)}`)
+  if (idempotencyKey !== undefined && idempotencyKey !== IGNORE_HEADER && !Predicate.isFunction(idempotencyKey)) {
+    throw invalid(`idempotencyKey must be a function or "${IGNORE_HEADER}", not ${formatArgument(idempotencyKey)}`)
   }
 }
 

@@ -14,11 +14,13 @@ import type { StateError } from "../../../../StateCodec.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import { noticeClosedConnections } from "../../../base/scheduling/connections.ts"
 import { makeServerKeys } from "../../../server/core/client/client.ts"
+import { InvalidOption } from "../../../server/definition/errors/errors.ts"
 import { type Definition, DefinitionKey } from "../../../server/definition/model.ts"
 import { refuseOtherTenant } from "../../../store/tenant/otherTenant.ts"
 import { CurrentTenant, ProvidedTenant } from "../../../store/tenant/service.ts"
+import type { Request } from "../definition/fromRequest.ts"
 import { asEffect, type Exposure, type Limits } from "../definition/options.ts"
-import { sanitizeCause } from "./sanitizeErrors.ts"
+import { sanitizeCause, UNSUPPORTED_KEY } from "./sanitizeErrors.ts"
 
 /** The part of a server's client that the proxy uses. */
 export interface ProxiedClient {
@@ -36,8 +38,6 @@ export interface Serving {
   readonly tenant: Context.Context<Tenant>
   /** The open subscriptions of each group. */
   readonly openSubscriptions: Map<Limits, Set<{ readonly end: () => void }>>
-  /** The groups that have logged that they ignore the `Idempotency-Key` header. */
-  readonly warnedGroups: Set<Limits>
 }
 
 export interface IncomingRequest {
@@ -89,15 +89,12 @@ export const sanitizeFailure =
   (cause: Cause.Cause<unknown>): Effect.Effect<never, unknown> =>
     Effect.flatMap(sanitizeCause({ server, tag, address, key: headers[KEY_HEADER] }, cause), Effect.fail)
 
-/** Warns once per group, because any client can send the header and would otherwise fill the log. */
-const warnOfIgnoredKey = ({ warnedGroups }: Serving, { limits, server, tag }: Exposure): Effect.Effect<void> => {
-  if (warnedGroups.has(limits)) return Effect.void
-  warnedGroups.add(limits)
-  return Effect.logWarning(
-    `A request for ${server}.${tag} has an Idempotency-Key header, but its proxy group ignores that header. ` +
-      "A repeated request therefore takes effect twice. " +
-      "Give the group the option idempotencyKey, for example with DgenProxy.idempotencyKeyFromHeader"
-  )
+/** Fails if the client expects its header to prevent a repetition, and the group has not said what to do with it. */
+const findKey = ({ idempotencyKey, server }: Exposure, request: Request) => {
+  if (typeof idempotencyKey === "function") return asEffect("idempotencyKey", idempotencyKey(request))
+  return idempotencyKey === undefined && KEY_HEADER in request.headers
+    ? Effect.fail(new InvalidOption({ server, ...UNSUPPORTED_KEY }))
+    : Effect.undefined
 }
 
 /** Forwards a message. Fails only with sanitized errors. */
@@ -108,10 +105,7 @@ export const forward = (serving: Serving, exposure: Exposure, incoming: Incoming
     if (kind === "call") yield* noticeClosedConnections
     const client = yield* openClient(serving, exposure, incoming)
     const payload = exposure.completePayload ? yield* exposure.completePayload(request) : request.payload
-    if (exposure.idempotencyKey === undefined && KEY_HEADER in request.headers) {
-      yield* warnOfIgnoredKey(serving, exposure)
-    }
-    const key = yield* asEffect("idempotencyKey", exposure.idempotencyKey?.({ ...request, payload }))
+    const key = yield* findKey(exposure, { ...request, payload })
     return kind === "call"
       ? yield* client.call(tag, payload, { idempotencyKey: key, timeout, timeToLive })
       : yield* client.cast(tag, payload, { idempotencyKey: key, timeToLive })

@@ -150,9 +150,18 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
   return Effect.succeed(withoutStackTrace(() => copyError(type, error, replaced)))
 }
 
+/** The refusal of the header `Idempotency-Key` by a group without the option `idempotencyKey`. */
+export const UNSUPPORTED_KEY = {
+  option: "Idempotency-Key",
+  problem: "is a header that this group does not support, so a repeated request would take effect twice. The message " +
+    "was not sent. Set the group's option idempotencyKey to DgenProxy.idempotencyKeyFromHeader(...), or to \"ignore\" " +
+    "if its messages may be repeated"
+}
+
 /** The options that come from the client. Any other invalid option is a bug in the serving application. */
 const CLIENT_OPTIONS = new Map([
   ["idempotencyKey", "must be 1 to 256 bytes long, including the caller's id"],
+  [UNSUPPORTED_KEY.option, UNSUPPORTED_KEY.problem],
   ["cursor", "must be the cursor of an event of this server"]
 ])
 
