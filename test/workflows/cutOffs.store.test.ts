@@ -108,7 +108,7 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
   }
 
   test(
-    "the problem has the keys that the activity has asked for, although the execution has ended in a replay",
+    "the problem has the activity's key but not that key's name, although the execution has ended in a replay",
     Effect.gen(function*() {
       const [log, keys] = [[] as Log, [] as Log]
       const book = Effect.flatMap(DgenWorkflow.idempotencyKey("room"), (key) => note(keys, key))
@@ -120,7 +120,7 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
       yield* Effect.all([start(), untilWaiting("gate"), openGate(Flow, 1), result])
       const { items } = yield* Admin.tenants.problems()
       assert.deepStrictEqual(items.map(({ error }) => error), [
-        `Cut off: the activity "hotel", in which idempotencyKey("room") is ${keys[0]}.`
+        `Cut off: the activity "hotel" with the key ${keys[0]}.`
       ])
     })
   )

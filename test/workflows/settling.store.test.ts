@@ -94,6 +94,16 @@ workflowSuite("the work of an unsettled execution", (test) => {
   )
 
   test(
+    "a child is shared if the compensation of another order has started it, although that order has ended",
+    Effect.gen(function*() {
+      const other = Effect.andThen(Flow.withCompensation(Effect.void, () => Effect.ignore(begin(Leaf))), soldOut)
+      yield* Effect.all([startLeaf, startFlow((n) => n === 1 ? order(Effect.succeed(""), begin(Leaf)) : other)])
+      yield* Effect.andThen(start(2), untilStatus("failed", 2))
+      assert.deepStrictEqual(workOf(yield* giveUpOrder), ["shared child Leaf"])
+    })
+  )
+
+  test(
     "terminate shows the element of a queue whose worker is down, until its job is removed",
     Effect.gen(function*() {
       const Refunds = DurableQueue.make({ name: "refunds", payload: { id: Schema.String }, idempotencyKey: () => "" })

@@ -127,13 +127,10 @@ export class CutOffs {
         wasCancelled ? history.get(unstartedOf(id)) === undefined : !isNew || keysOf() !== undefined
       return {
         describe: () => {
-          // After a crash, the names of the keys are unknown. Most activities use their own name.
-          const derived = keysOf()?.derived ?? new Map(isTransaction ? [] : [[name, keys.derive(name)]])
-          return {
-            kind: "activity",
-            name: fit(name),
-            keys: [...derived].map(([name, key]) => ({ name: fit(name), key }))
-          }
+          const item = { kind: "activity", name: fit(name), keys: [...keysOf()?.derived ?? []] } as const
+          // A replay does not run the activity, so it cannot know the keys. Most activities use their own name.
+          const isKnown = keysOf() !== undefined || isTransaction
+          return isKnown ? item : { ...item, keys: [keys.derive(name)], isKeyGuessed: true }
         },
         mayBeInEffect: () => {
           const step = history.get(path)

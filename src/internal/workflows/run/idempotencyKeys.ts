@@ -44,8 +44,8 @@ export const toFunctionKey = (salt: string, executionId: string, name: string): 
 export class KeyScope {
   /** Whether the scope's own compensations have begun, or a compensation has called its activity. */
   isCompensating: boolean
-  /** The first keys that the attempt and its inner activities have asked for, by name. An operator may need them. */
-  readonly derived = new Map<string, string>()
+  /** The first keys that the attempt and its inner activities have asked for. Their names can contain secrets. */
+  readonly derived = new Set<string>()
   readonly #run: Run
   readonly #attempt: Attempt | undefined
 
@@ -62,14 +62,14 @@ export class KeyScope {
 
   derive(name: string): string {
     const key = toKey(this.#run.salt, this.#compensatedAttempts(), this.#run.address.id, name)
-    this.#remember(name, key)
+    this.#remember(key)
     return key
   }
 
-  #remember(name: string, key: string): void {
+  #remember(key: string): void {
     if (this.#attempt === undefined) return
-    if (this.derived.size < MAX_REMEMBERED_KEYS) this.derived.set(name, key)
-    this.#attempt.outer.#remember(name, key)
+    if (this.derived.size < MAX_REMEMBERED_KEYS) this.derived.add(key)
+    this.#attempt.outer.#remember(key)
   }
 
   /**

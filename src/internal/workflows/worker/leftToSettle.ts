@@ -19,7 +19,7 @@ export const listOwed = (run: Run, hasSucceeded: boolean): ReadonlyArray<OwedIte
   const request = (kind: "unused" | "discarded", name: string): OwedItem => ({
     kind,
     name: fitToKey(name) as string,
-    keys: [name, undoNameOf(name)].map((each) => ({ name: fitToKey(each) as string, key: keys.derive(each) }))
+    keys: [name, undoNameOf(name)].map((each) => keys.derive(each))
   })
   const items = [...cutOffs.list(hasSucceeded)]
   for (const { mayBeInEffect, name } of hasSucceeded ? unanswered : []) {
@@ -53,17 +53,19 @@ export const recordOwed = (tx: Attempt, run: Run, items: ReadonlyArray<OwedItem>
 export const isRequest = ({ kind }: OwedItem): boolean => kind === "unused" || kind === "discarded"
 
 /** Names work that was cut off, with its keys. */
-export const formatCutOff = ({ id, keys, kind, name }: OwedItem): string => {
+export const formatCutOff = ({ id, isKeyGuessed, keys, kind, name }: OwedItem): string => {
   if (kind === "execution") return formatAddress({ workflow: name, id: id ?? "" })
   const job = kind === "element" ? toQueueJob(name) : undefined
   if (job !== undefined) return `the job ${formatElement(job.id)} of type ${formatElement(job.type)}`
-  const known = keys.map(({ key, name }) => `idempotencyKey(${formatElement(name)}) is ${key}`)
-  return `the activity ${formatElement(name)}${known.length === 0 ? "" : `, in which ${known.join(", and ")}`}`
+  const activity = `the activity ${formatElement(name)}`
+  if (keys.length === 0) return activity
+  const condition = isKeyGuessed ? `, if it calls idempotencyKey(${formatElement(name)})` : ""
+  return `${activity} with the key ${keys.join(", and the key ")}${condition}`
 }
 
 /** Returns the warning for an item. */
 export const describeOwed = (item: OwedItem): string => {
-  const [name, key] = [formatElement(item.name), formatElement(item.keys[0]?.key ?? "")]
+  const [name, key] = [formatElement(item.name), formatElement(item.keys[0] ?? "")]
   switch (item.kind) {
     case "unused":
       return `it has succeeded without the value of the compensable activity ${name}, whose request may be in effect ` +

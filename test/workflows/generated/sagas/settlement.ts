@@ -18,7 +18,7 @@ const settle = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, ex
     provider.undos.push({ execution, name })
     journal.push({ kind: "undoneByHand", execution, name })
   }
-  const cutOff = unsettled.cutOff.map(({ name, text }) => ({ name, key: /\) is (\w+)/.exec(text)?.[1] ?? "" }))
+  const cutOff = unsettled.cutOff.map(({ name, text }) => ({ name, key: /with the key (\w+)/.exec(text)?.[1] ?? "" }))
   for (const { key, name } of [...unsettled.requests, ...cutOff]) {
     journal.push({ kind: "listed", execution, name })
     if (provider.search(key, now) >= 0) undo(name)

@@ -20,7 +20,6 @@ import * as Chunks from "../../../store/transaction/chunks.ts"
 import { toQueueJob } from "../../../workflows/durableQueue/jobNames.ts"
 import { keyOfId, type Mark } from "../../../workflows/replay/marks.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
-import { isParentOf } from "../../../workflows/storage/stateMachine.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 
 /**
@@ -38,8 +37,8 @@ export interface UnfinishedWork {
   /** The status of the execution, or the state of the job. */
   readonly status: string
   /**
-   * Whether something else relies on it, or on the execution that has started it: another parent that has succeeded or has
-   * not finished, or code outside any workflow that has started it.
+   * Whether something else relies on it, or on the execution that has started it: another parent that has succeeded, has not
+   * finished or compensates with it, or code outside any workflow that has started it.
    */
   readonly isShared: boolean
 }
@@ -185,12 +184,17 @@ class Walk {
       const links = yield* Layout.Parents.in(tx.prefix, [address.workflow]).range(tx, options)
       const others = links.flatMap(({ key }) => key ? [{ workflow: key[1], id: key[2] }] : [])
         .filter((parent) => !this.visits.has(Layout.toAddressKey(parent)))
-      const relies = yield* allReads(others.map((parent) =>
-        Effect.map(
-          allReads([Layout.peekState(tx, parent), isParentOf(tx, parent, address, "snapshot")]),
-          ([state, isParent]) => isParent && (state?.status === "succeeded" || Layout.isUnfinished(state))
-        )
-      ))
+      // A parent that has failed still relies on a child that its compensation has started, which is then protected.
+      const isProtected = others.length > 0 &&
+        (yield* tx.get(Layout.protectionKey(tx, address), "snapshot")) !== undefined
+      const relies = yield* allReads(others.map(Effect.fnUntraced(function*(parent) {
+        const linkKey = Layout.keyOf(tx, parent, "history", ["child", address.workflow, address.id])
+        const [state, link] = yield* allReads([Layout.peekState(tx, parent), Chunks.read(tx, linkKey, "snapshot")])
+        // Without a link, an earlier execution with the same id was the parent.
+        if (link === undefined) return false
+        const compensatesWithIt = isProtected && Layout.decodeEntry(link)?.released === undefined
+        return compensatesWithIt || state?.status === "succeeded" || Layout.isUnfinished(state)
+      })))
       return links.length === MAX_PARENTS || relies.includes(true)
     })
   }

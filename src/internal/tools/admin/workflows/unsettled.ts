@@ -78,8 +78,8 @@ const join = (
   const items = record?.items ?? []
   const found = items.filter(isRequest).map(({ keys, name }) => ({
     name,
-    key: keys[0]?.key ?? "",
-    compensationKey: keys[1]?.key ?? ""
+    key: keys[0] ?? "",
+    compensationKey: keys[1] ?? ""
   }))
   // `terminate` lists all requests, but a function that has succeeded relies on those whose answer it has received.
   const decided = status === "succeeded" ? [] : decisions?.requests ?? []
