@@ -40,15 +40,9 @@ import { indexInitialState } from "../steps/indexes.ts"
 import { consume } from "./consumer.ts"
 import type { QueueSampler } from "./queueSampler.ts"
 
-/**
- * Stores the manifest, which describes the definition for tools that do not have its code. A handle with a consumer also
- * stores the fields that it declares. One without is only a sender of queued messages.
- */
-const describeDefinition = (tx: Attempt, definition: Definition, { consume }: Options): Effect.Effect<void> =>
-  Effect.asVoid(allReads([
-    consume ? declareFields(tx, getMessageReceiver(definition)) : Effect.void,
-    writeManifest(tx, definition)
-  ]))
+/** Stores the fields that a consumer declares. A handle without a consumer is only a sender of queued messages. */
+const declareConsumerFields = (tx: Attempt, definition: Definition, { consume }: Options): Effect.Effect<void> =>
+  consume ? declareFields(tx, getMessageReceiver(definition)) : Effect.void
 
 /**
  * Runs `init` and writes the initial state if needed. Returns the server's keys, using the tuid from `init` if it
@@ -63,7 +57,8 @@ const initialise = Effect.fnUntraced(function*(
 ) {
   const { definition } = behaviour
   const tx = yield* CurrentAttempt
-  yield* describeDefinition(tx, definition, options)
+  // The manifest is the stored description of the definition, for tools that do not have its code.
+  yield* writeManifest(tx, definition)
   const invoker = new HandlerInvoker({ definition, keys: defaultKeys }, tx, yield* Effect.context<never>())
   const { logs } = invoker
   const init = invoker.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
@@ -72,7 +67,11 @@ const initialise = Effect.fnUntraced(function*(
     ? defaultKeys
     : yield* Clients.makeServerKeys(definition, tenant, initial.tuid)
   tx.contendFor(keys, "read")
-  const [bytes] = yield* allReads([tx.get(keys.header), tx.prefetch(() => [loadFailureKey(keys)])])
+  const [bytes] = yield* allReads([
+    tx.get(keys.header),
+    tx.prefetch(() => [loadFailureKey(keys)]),
+    declareConsumerFields(tx, definition, options)
+  ])
   const header = bytes === undefined ? undefined : yield* decodeHeader(bytes)
   const remember = (error: Error) => Effect.sync(() => onLoadFailure?.(keys, error, header!.version))
   const load: Effect.Effect<unknown, StateCodec.StateError, Transaction> = header === undefined || options.reset
@@ -127,7 +126,10 @@ export const restoreServer = (server: ServerInstance, options: Options) =>
     return Effect.flatMap(tx.get(keys.header), (header) =>
       header === undefined && options.consume && !isEnded(server)
         ? Effect.setContext(create, Context.add(context, CurrentAttempt, tx))
-        : describeDefinition(tx, behaviour.definition, options))
+        : Effect.flatMap(
+          writeManifest(tx, behaviour.definition),
+          () => declareConsumerFields(tx, behaviour.definition, options)
+        ))
   })
 
 /** Forks the consumer as in-flight work, so that shutdown waits for it. */
