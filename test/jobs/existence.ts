@@ -21,7 +21,10 @@ export const EXISTENCE_READS = {
   },
   "ignore in addAll, after a listing": {
     add: (type: Type, id: string) =>
-      Effect.map(Effect.andThen(type.list(), type.addAll([{ id, data: "", ifExists: "ignore" }])), ([first]) => first!),
+      Effect.map(
+        Effect.andThen(type.list({ snapshot: true }), type.addAll([{ id, data: "", ifExists: "ignore" }])),
+        ([first]) => first!
+      ),
     result: "ignored"
   }
 } as Record<string, {

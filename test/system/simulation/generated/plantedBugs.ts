@@ -25,7 +25,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   {
     name: "an idempotency record is ignored",
     file: "server/core/steps/deduplicate.ts",
-    text: "IdempotencyRecords.isLive(record, tx.timeMillis)",
+    text: "IdempotencyRecords.isLive(record, tx.timeMillis, input.sentMillis)",
     replacement: "false",
     seeds: [928, 101],
     features: ["idempotency keys"],
