@@ -5,7 +5,8 @@
  *
  * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
  * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
- * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
+ * activities. A promise or a use of the store outside an activity stops the execution before it starts.
+ * An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
  * `startTx`, `completeTx` and `interruptTx` act on a workflow in the commit of a handler or of any other transaction.
  *
  * A replay also sees the same `Clock` and `Random`, but a new use of `Random` changes all later numbers. Use `Pool.get`
@@ -47,6 +48,7 @@ import { traceToStore } from "./internal/store/transaction/strictMode.ts"
 import { checkLease, transactionalActivity, withPatches } from "./internal/workflows/activities/activities.ts"
 import { type CompensableOptions, runCompensable } from "./internal/workflows/activities/compensable.ts"
 import type { NoAnswer } from "./internal/workflows/activities/noAnswer.ts"
+import { deriveCheckedKey } from "./internal/workflows/activities/reusedNames.ts"
 import { commitSqlStep } from "./internal/workflows/activities/sqlActivities.ts"
 import { checkInterruptedId } from "./internal/workflows/client/deferredTokens.ts"
 import { makeEngine } from "./internal/workflows/client/engineService.ts"
@@ -62,7 +64,7 @@ import type {
   StartResult
 } from "./internal/workflows/definition/publicTypes.ts"
 import { removeWithChildren } from "./internal/workflows/maintenance/removal.ts"
-import { deriveKey } from "./internal/workflows/run/idempotencyKeys.ts"
+import { readOtherFields, warnOfOtherFields } from "./internal/workflows/start/otherPayload.ts"
 import { chooseSaltTx, describeStart } from "./internal/workflows/start/salt.ts"
 import { executionEndSchema, resolveRecipient } from "./internal/workflows/storage/continuation.ts"
 import { computeExecutionId, keyOf } from "./internal/workflows/storage/executionKeys.ts"
@@ -311,6 +313,54 @@ export interface Limits<in Payload = any> {
 export const Limits: Context.Reference<Limits> = FlowControl.Limits
 
 /**
+ * Annotates a workflow with the fields of its payload that may differ between the callers of one execution. Defaults to
+ * none.
+ *
+ * An execution runs only the payload that has started it. So if a workflow's function executes the same key with another
+ * payload, the engine stops that parent before the call. Any other caller gets the stored execution, and a warning names
+ * the fields. Neither happens for the fields in this annotation, so name only those that do not change the work.
+ *
+ * A name that is no field of the payload makes each start die with `InvalidOption`.
+ *
+ * **Example** (Two orders share a child)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Workflow } from "effect/workflow"
+ *
+ * const OpenAccount = Workflow.make("OpenAccount", {
+ *   payload: { customer: Schema.String, askedBy: Schema.String },
+ *   success: Schema.String,
+ *   idempotencyKey: ({ customer }) => customer
+ * }).annotate(DgenWorkflow.VaryingFields, ["askedBy"])
+ *
+ * const Order = Workflow.make("Order", {
+ *   payload: { id: Schema.String },
+ *   success: Schema.String,
+ *   idempotencyKey: ({ id }) => id
+ * })
+ *
+ * const App = Layer.merge(
+ *   OpenAccount.toLayer(({ askedBy }) => Effect.succeed(askedBy)),
+ *   Order.toLayer(({ id }) => OpenAccount.execute({ customer: "ada", askedBy: id }))
+ * ).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provide(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * await Effect.runPromise(Effect.provide(Effect.forEach(["a", "b"], (id) => Order.execute({ id })), App))
+ * // => ["a", "a"]
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category annotations
+ */
+export const VaryingFields: Context.Reference<ReadonlyArray<string>> = FlowControl.VaryingFields
+
+/**
  * The argument of `setLimits`. A limit that is left out stays as it is, and `null` clears it, so that the annotation's applies
  * again.
  *
@@ -435,6 +485,8 @@ export const Ended = <A, E>(
  * Starts an execution in the current transaction unless it exists, and says whether it did. A payload that is invalid or
  * larger than 4 MB is a defect, and so is an invalid or unknown option (`InvalidOption`).
  *
+ * An existing execution keeps its payload. If the new one differs, a warning names the fields ({@link VaryingFields}).
+ *
  * The defect for an invalid payload names the workflow and the field. A workflow's own `execute` rejects one before it
  * reaches the engine, with Effect's "Schema validation failed", whose `cause` has the field.
  *
@@ -496,6 +548,7 @@ export const startTx = <
     yield* Executions.declareWorkflowSecrets(tx, workflow)
     const stored = { ...encoded, salt, ...(onEnd === undefined ? undefined : { onEnd }) }
     const started = yield* Executions.startIfAbsent(tx, address, stored, trace, queueing)
+    if (!started) yield* warnOfOtherFields(tx, address, yield* readOtherFields(tx, workflow, address, encoded.value))
     return { executionId: address.id, started }
   }))
 
@@ -579,8 +632,8 @@ export const checkLeaseTx: Effect.Effect<void, Halt, Transaction> = withAttempt(
  * - `token`, as from `DurableDeferred.token`
  *
  * A token that is malformed, names another deferred, or has a string that cannot be an execution's id is an
- * `InvalidOption` defect. An exit that does not match the deferred's schemas is a defect too. An exit that is larger
- * than 4 MB completes the deferred with a defect that says so. See `startTx` for an example.
+ * `InvalidOption` defect. An exit that does not match the deferred's schemas, or is larger than 4 MB, is a defect too.
+ * The deferred then stays open. See `startTx` for an example.
  *
  * @stability unstable
  * @since 0.1.0
@@ -605,7 +658,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
     const address = { workflow, id }
     const subject = { address, name: `the exit of the deferred "${deferredName}"` }
     const exit = yield* Effect.orDie(Exits.encodeExitValues(subject, deferred, options.exit))
-    const stored = yield* Exits.orDefectExit(Exits.fitExit(subject, deferred, exit))
+    const stored = yield* Effect.orDie(Exits.fitExit(subject, deferred, exit))
     return (yield* Executions.writeOnce(tx, address, ["deferred", deferredName], stored)).result
   }))
 
@@ -785,6 +838,9 @@ export const activitySql = <
  * Returns a key for another system, such as a payment provider, so that a repeated request takes effect once. Call it
  * in an activity or in the workflow's function, with a name for each request. The key has 32 hexadecimal digits.
  *
+ * If two activities whose names differ only in digits derive one key, the execution stops before the second gets it,
+ * unless a step has the key's name or a compensation asks. Any other reuse of a key is logged.
+ *
  * The key stays the same:
  *
  * - in every attempt and replay of this execution, and in a copy of the tenant
@@ -828,7 +884,7 @@ export const activitySql = <
  * @since 0.1.0
  * @category idempotency
  */
-export const idempotencyKey = (name: string): Effect.Effect<string, never, WorkflowInstance> => deriveKey(name)
+export const idempotencyKey = (name: string): Effect.Effect<string, never, WorkflowInstance> => deriveCheckedKey(name)
 
 /**
  * Sends a request to another system, the _provider_, and undoes it if the execution fails or is interrupted. Use it for

@@ -9,7 +9,8 @@
  * `DgenServer.StateChanged`, because the mutation would be lost.
  *
  * A workflow's execution ends with a defect if its function awaits a promise or a callback outside an activity.
- * It also does if it uses the name of an activity or a sleep twice, as in a loop or with `Effect.retry` around an activity.
+ * It also does if a finalizer uses the store there, if the activities of a loop derive one idempotency key, or if it uses
+ * the name of an activity or a sleep twice, as in a loop or with `Effect.retry` around an activity.
  * A replay, `Activity.retry`, and a second use after a timeout or a race has cancelled the first are allowed.
  *
  * Use strict mode only in tests, because it doubles the work. It detects only differences that actually occur: a body

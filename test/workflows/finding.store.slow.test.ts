@@ -7,6 +7,7 @@ import { Activity, Workflow, WorkflowProxy, WorkflowProxyServer } from "effect/w
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import type { ExecutionListOptions } from "../../src/internal/tools/admin/workflows/list.ts"
+import { repeatable } from "../../src/internal/workflows/replay/fiberStates.ts"
 import * as Layout from "../../src/internal/workflows/storage/layout.ts"
 import { until, untilTrue } from "../support/until.ts"
 import {
@@ -271,7 +272,7 @@ workflowSuite("activities in progress", (test) => {
       )
       const hang = Effect.race(step([], "hang", Effect.never), awaitGate)
       const work = concurrently(Activity.retry(step([], "charge", attempt), { times: 1 }), inOrder(hang))
-      yield* startFlow(inOrder(work, Effect.as(Effect.promise(() => new Promise(() => {})), "")))
+      yield* startFlow(inOrder(work, Effect.as(repeatable(Effect.promise(() => new Promise(() => {}))), "")))
       yield* start()
       const { activities } = yield* untilActivities("hang 1,charge 2")
       assert.approximately(activities[1]!.startedAt.epochMilliseconds, attempts[1]!, 100)

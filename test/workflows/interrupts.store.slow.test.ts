@@ -4,6 +4,7 @@ import { Effect, Exit, Latch, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import type { ExecutionRow } from "../../src/internal/tools/admin/workflows/list.ts"
+import { repeatable } from "../../src/internal/workflows/replay/fiberStates.ts"
 import { Account, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { undoable } from "./observe.ts"
@@ -281,7 +282,7 @@ workflowSuite("interrupts", (test) => {
       let runs = 0
       // A sleep of the workflow's own would be recorded, and would not slow a replay down.
       const runOutside = Effect.runPromiseWith(yield* Effect.context())
-      const slowWork = Effect.promise(() => runOutside(Effect.sleep(300)))
+      const slowWork = repeatable(Effect.promise(() => runOutside(Effect.sleep(300))))
       yield* startProcess(
         Flow.toLayer(Effect.fnUntraced(function*() {
           runs++

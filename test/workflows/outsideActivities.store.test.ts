@@ -1,14 +1,27 @@
-/** Tests the library's operations in a workflow's function, where every replay would repeat them. */
+/** Tests promises and the library's operations in a workflow's function, where every replay would repeat them. */
 import { assert } from "@effect/vitest"
-import { Effect, Layer, Logger, Schema, Stream } from "effect"
+import { Effect, Layer, Schema, Stream } from "effect"
 import { Admin, Backend, DgenPersistence, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { until } from "../support/until.ts"
-import { awaitGate, checkFlow, detailOf, finish, Flow, inOrder, note, replayAtGate, start } from "./observe.ts"
+import { until, untilTrue } from "../support/until.ts"
+import { interrupt } from "./controlled.ts"
+import {
+  awaitGate,
+  checkFlow,
+  concurrently,
+  detailOf,
+  finish,
+  Flow,
+  giveUp,
+  inOrder,
+  note,
+  replayAtGate,
+  start
+} from "./observe.ts"
 import { startFlow, undoable, untilStatus, untilWaiting } from "./observe.ts"
-import { type Body, increment, readCounter, step, UNCACHED, workflowSuite } from "./support.ts"
+import { type Body, increment, openGate, readCounter, step, UNCACHED, workflowSuite } from "./support.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
   state: Schema.Int,
@@ -30,6 +43,8 @@ type Operation = Effect.Effect<unknown, unknown, any>
 
 /** The process of a workflow has the services that the operations need. */
 const asBody = (operation: Operation) => Effect.as(Effect.orDie(operation), "done") as Effect.Effect<string>
+
+const mail = (log: Array<string>) => Effect.promise(async () => (log.push("mail"), "sent"))
 
 /** Runs one execution for each body, and asserts that all of them stop with the advice to use an activity. */
 const assertStopped = Effect.fnUntraced(function*(bodies: ReadonlyArray<Body>) {
@@ -137,24 +152,73 @@ workflowSuite("operations outside activities", (test) => {
   )
 
   test(
-    "compensations and finalizers use the store with a warning",
+    "a compensation that works outside an activity dies before that work, and the others run",
     Effect.gen(function*() {
-      const [till, lines] = [yield* startTill, [] as Array<string>]
+      const [till, log] = [yield* startTill, [] as Array<string>]
       const body = inOrder(
-        Flow.withCompensation(step([], "reserve"), () => Effect.orDie(till.call("Charge"))),
-        asBody(Workflow.addFinalizer(() => Effect.orDie(till.priorityCast("Tip")))),
+        undoable(log, "first"),
+        Flow.withCompensation(step([], "reserve"), () => Effect.ignoreCause(till.call("Charge"))),
+        asBody(Workflow.addFinalizer(() => Effect.asVoid(mail(log)))),
         asBody(Effect.addFinalizer(() => asBody(Tenant.transact(increment("writes"))))),
         awaitGate,
         Effect.fail("failed")
       )
-      const logger = Logger.layer([Logger.make(({ message }) => void lines.push(String(message)))])
-      yield* Effect.provide(replayAtGate(body), logger)
-      assert.strictEqual(yield* Effect.flip(finish()), "failed")
-      // The scoped finalizer has also run when the first process dropped its run.
-      assert.deepStrictEqual([yield* till.state, yield* Tenant.transact(readCounter("writes"))], [2, 2])
-      for (const name of ["call", "priorityCast", "Tenant.transact"]) {
-        assert.include(lines.join(), `finalizer uses ${name} outside an activity`)
-      }
+      // The first process drops its run, which closes the function's scope.
+      const process = yield* replayAtGate(body)
+      const { problem } = yield* Effect.andThen(openGate(Flow, 1), untilStatus("stopped"))
+      assert.match(problem!.message, /each of these 3, .* has died: .*it uses Tenant.transact outside an activity/)
+      yield* Effect.all([process.stop, startFlow(body), giveUp])
+      assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "failed")
+      assert.deepStrictEqual([yield* till.state, yield* Tenant.transact(readCounter("writes"))], [0, 0])
+      assert.deepStrictEqual(log, ["first", "undo first"])
+    })
+  )
+
+  test(
+    "a clean-up that awaits a promise after an interrupt is reported like a compensation that has died",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* startFlow(inOrder(undoable(log, "first"), Effect.onInterrupt(awaitGate, () => mail(log))), UNCACHED)
+      yield* Effect.all([start(), untilWaiting("gate"), interrupt])
+      assert.match((yield* untilStatus("stopped")).problem!.message, /a clean-up .* has died: .*awaits a promise/)
+      yield* Effect.andThen(giveUp, untilStatus("interrupted"))
+      assert.deepStrictEqual(log, ["first", "undo first"])
+    })
+  )
+
+  test(
+    "a promise stays refused in later runs, until a deploy moves it into an activity or an interrupt compensates",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      // Both activities end in one commit, so the promise does not follow the last event of the history.
+      const around = (work: Body) => (n: number) =>
+        inOrder(
+          n === 0 ? Effect.succeed("") : undoable(n === 2 ? log : [], "reserve"),
+          concurrently(inOrder(step([], "render"), Effect.orDie(Effect.timeout(work, "1 hour"))), step([], "other"))
+        )
+      const faulty = around(mail(log))
+      yield* (yield* assertStopped([0, 1, 2].map(faulty))).stop
+      assert.include((yield* checkFlow(faulty(1))).join(), `outside an activity, after the activity "render"`)
+      const again = yield* startFlow(faulty)
+      yield* untilTrue(() => again.counts.runs >= 3)
+      yield* Tenant.transact(Admin.workflows.interrupt("Flow", "2"))
+      yield* Effect.andThen(untilStatus("interrupted", 2), again.stop)
+      assert.deepStrictEqual(log.splice(0), ["reserve", "undo reserve"])
+      yield* startFlow(around(step([], "mail", mail(log))))
+      yield* Effect.forEach([0, 1], (n) => Flow.execute({ n }))
+      assert.deepStrictEqual(log, ["mail", "mail"])
+    })
+  )
+
+  test(
+    "an execution that an earlier run has taken past a promise goes on to its end",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const around = (work: Body) =>
+        inOrder(work, awaitGate, work, asBody(Workflow.addFinalizer(() => Effect.ignore(work))))
+      yield* replayAtGate(around(Effect.succeed("")), Effect.void, around(mail(log)))
+      yield* finish()
+      assert.lengthOf(log, 3)
     })
   )
 

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Array, Effect, Latch, Semaphore } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import { repeatable } from "../../src/internal/workflows/replay/fiberStates.ts"
 import { untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
 import {
@@ -130,7 +131,7 @@ workflowSuite("patches", (test) => {
     "an activity": step([], "first"),
     "an activityTx": Effect.as(DgenWorkflow.activityTx({ name: "first", execute: Effect.void }), ""),
     "a timer": Effect.as(Effect.sleep(10), ""),
-    "a promise": Effect.promise(() => Promise.resolve(""))
+    "a promise": repeatable(Effect.promise(() => Promise.resolve("")))
   }
   for (const [name, first] of Object.entries(PRECEDING)) {
     test(

@@ -153,16 +153,18 @@ workflowSuite("primitives in the function", (test) => {
   )
 
   test(
-    "a transaction in a finalizer uses the real clock, and leaves no timer in the history",
+    "a tolerated transaction in a finalizer uses the real clock, and leaves no timer in the history",
     Effect.gen(function*() {
       const tenant = yield* Tenant.Tenant
       // The transactions conflict, so they sleep before their retries.
       const count = Tenant.transact(increment("count")).pipe(Effect.provideService(Tenant.Tenant, tenant), Effect.orDie)
       const countAll = Effect.replicateEffect(count, 8, { concurrency: "unbounded", discard: true })
-      yield* startFlow(Effect.as(Effect.addFinalizer(() => countAll), ""))
-      yield* within(2_000, Flow.execute({ n: 1 }))
+      // The replay passes a promise, and then tolerates all work outside an activity.
+      const deployed = Effect.all([Effect.promise(async () => {}), Effect.addFinalizer(() => countAll), awaitGate])
+      yield* replayAtGate(awaitGate, Effect.void, Effect.as(deployed, ""))
+      yield* within(2_000, finish())
       assert.strictEqual(yield* Tenant.transact(readCounter("count")), 8)
-      assert.deepStrictEqual((yield* detailOf()).steps.items, [])
+      assert.deepStrictEqual((yield* detailOf()).steps.items.map(({ name }) => name), ["gate"])
     })
   )
 })

@@ -1,17 +1,19 @@
-/** Tests the report of a promise that a workflow's function awaits outside an activity. */
+/** Tests the refusal of a promise that a workflow's function awaits outside an activity. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Fiber, Layer, Logger, Schema, SchemaGetter, Stream } from "effect"
-import { DgenWorkflow, Tenant } from "effect-dgen"
+import { Effect, Fiber, Layer, Logger, Schema, SchemaGetter, Stream, Tracer } from "effect"
+import { DgenWorkflow } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import * as Digest from "effect/crypto/Digest"
 import { Activity, DurableDeferred, Workflow, WorkflowEngine } from "effect/workflow"
 import { untilTrue } from "../support/until.ts"
-import { Child, Flow, inOrder } from "./observe.ts"
-import { type Body, defectOf, define, Gate, increment, step, UNCACHED, untilResult } from "./support.ts"
+import { Child, Flow, inOrder, start, untilStatus } from "./observe.ts"
+import { type Body, defectOf, define, Gate, openGate, step, UNCACHED, untilResult } from "./support.ts"
 
 const ADVICE = /outside an activity.*Activity\.make/
 
-const charge = Effect.promise(async () => "charged")
+let started = 0
+
+const charge = Effect.promise(async () => (started++, "charged"))
 
 /** Provides workflows, and collects their warnings about promises. */
 const application = <R>(workflows: Layer.Layer<never, never, R>, strict: boolean, warnings: Array<string> = []) => {
@@ -27,8 +29,13 @@ const application = <R>(workflows: Layer.Layer<never, never, R>, strict: boolean
 
 const places: Record<string, Body> = {
   "a promise": charge,
-  "Effect.tryPromise": Effect.orDie(Effect.tryPromise(async () => "")),
-  "a callback": Effect.callback((resume) => queueMicrotask(() => resume(Effect.succeed("")))),
+  "Effect.tryPromise": Effect.orDie(Effect.tryPromise(async () => (started++, ""))),
+  "a callback": Effect.callback((resume) => void (started++, queueMicrotask(() => resume(Effect.succeed(""))))),
+  "a promise under another tracer": Effect.withTracer(
+    charge,
+    Tracer.make({ span: (options) => new Tracer.NativeSpan(options) })
+  ),
+  "a promise in Effect.ensuring": Effect.ensuring(Effect.succeed(""), charge),
   "a promise after a digest": inOrder(Activity.idempotencyKey("charge"), charge),
   "a promise in a fork": Effect.flatMap(Effect.forkChild(charge), Fiber.join),
   "a promise whose defects are caught": Effect.catchCause(charge, () => Effect.succeed("")),
@@ -40,14 +47,13 @@ const places: Record<string, Body> = {
 }
 
 for (const [place, body] of Object.entries(places)) {
-  it.live(`${place} outside an activity logs one warning for all executions`, () => {
-    const warnings: Array<string> = []
-    return Effect.gen(function*() {
-      for (const n of [1, 2]) yield* Effect.ignore(Flow.execute({ n }))
-      assert.lengthOf(warnings, 1)
-      assert.match(warnings[0]!, ADVICE)
-    }).pipe(application(Flow.toLayer(() => body), false, warnings))
-  })
+  it.live(`${place} outside an activity stops the execution before it starts`, () =>
+    Effect.gen(function*() {
+      const before = started
+      const { problem } = yield* Effect.andThen(start(), untilStatus("stopped"))
+      assert.match(problem!.message, ADVICE)
+      assert.strictEqual(started, before)
+    }).pipe(application(Flow.toLayer(() => body), false)))
 
   it.live(`${place} outside an activity is a defect in strict mode, even under SuspendOnFailure`, () =>
     Effect.map(defectOf(Flow.execute({ n: 1 })), (message) => assert.match(message, ADVICE)).pipe(
@@ -55,13 +61,20 @@ for (const [place, body] of Object.entries(places)) {
     ))
 }
 
-it.live("each workflow gets its own warning about a promise", () => {
+it.live("each workflow gets one warning about a promise that an earlier run may have passed", () => {
   const warnings: Array<string> = []
   const flows = Array.from({ length: 8 }, (_, n) => define(`Flow ${n}`))
+  const executions = flows.flatMap((flow) => [1, 2].map((n) => ({ flow, n })))
+  let work: Body = Effect.succeed("")
+  const body = inOrder(Effect.suspend(() => work), DurableDeferred.await(Gate))
   return Effect.gen(function*() {
-    yield* Effect.forEach(flows, (flow) => flow.execute({ n: 1 }))
+    for (const { flow, n } of executions) {
+      yield* Effect.andThen(flow.execute({ n }, { discard: true }), untilResult(flow, n, "Suspended"))
+    }
+    work = charge
+    for (const { flow, n } of executions) yield* Effect.andThen(openGate(flow, n), flow.execute({ n }))
     assert.lengthOf(warnings, flows.length)
-  }).pipe(application(Layer.mergeAll(Layer.empty, ...flows.map((flow) => flow.toLayer(() => charge))), false, warnings))
+  }).pipe(application(Layer.mergeAll(Layer.empty, ...flows.map((flow) => flow.toLayer(() => body))), false, warnings))
 })
 
 it.live("strict mode accepts activities, digests, asynchronous schemas and the engine's own waits", () => {
@@ -79,7 +92,7 @@ it.live("strict mode accepts activities, digests, asynchronous schemas and the e
     yield* Effect.timeoutOption(Effect.never, 1)
     runs++
     if (runs === 1) yield* Workflow.suspend(yield* WorkflowEngine.WorkflowInstance)
-    yield* Workflow.addFinalizer(() => Effect.ignore(Tenant.transact(increment("ends"))))
+    yield* DurableDeferred.into(Effect.succeed(""), DurableDeferred.make("own", { success }))
     return "done"
   })
   return Effect.gen(function*() {

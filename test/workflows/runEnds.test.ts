@@ -131,9 +131,9 @@ test("a resume does not repeat an activity whose defect the function has caught 
   assert.deepStrictEqual(log, ["charge", "report bug", "pack", "ship", "ship"])
 })
 
-test("a resume repeats an activity whose defect has cancelled another branch before a cleanup", function*() {
+test("a resume repeats an activity whose defect has cancelled another branch before a sleep", function*() {
   const charge = step([], "charge", atFirst(Effect.die("bug"), Effect.void))
-  const body = Effect.ensuring(concurrently(charge, awaitGate), Effect.ignore(step([], "cleanup")))
+  const body = Effect.ensuring(concurrently(charge, awaitGate), Effect.sleep(10))
   yield* startProcess(Flow.annotate(Workflow.CaptureDefects, false).toLayer(() => body))
   yield* Effect.andThen(Effect.exit(result), resume)
   assert.strictEqual(yield* finish(), "charge,open")
@@ -264,9 +264,9 @@ for (const [name, read] of Object.entries(READERS)) {
   })
 }
 
-test("a resume repeats an activity whose defect several cleanups have followed", function*() {
+test("a resume repeats an activity whose defect several sleeps have followed", function*() {
   const charge = step([], "charge", atFirst(Effect.die("bug"), Effect.void))
-  const body = Effect.ensuring(charge, Effect.ignore(inOrder(step([], "unlock"), step([], "report"))))
+  const body = Effect.ensuring(charge, Effect.andThen(Effect.sleep(10), Effect.sleep(20)))
   yield* startProcess(Flow.annotate(Workflow.CaptureDefects, false).toLayer(() => body))
   yield* Effect.andThen(Effect.exit(result), resume)
   assert.strictEqual(yield* result, "charge")

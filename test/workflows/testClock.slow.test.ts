@@ -141,11 +141,14 @@ it.effect("idle engines with different retentions do not poll for a year under T
     for (const { store } of processes) assert.isBelow(store.transactions, 500)
   }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["idle"]), MemoryBackend.layer))))
 
-it.effect("a caller whose engine closes before its execution starts is interrupted", () =>
+it.effect("execute says that its layer is closed", () =>
   Effect.gen(function*() {
     const closed = yield* Effect.scoped(Layer.build(Layer.provide(DgenWorkflow.layer(), DgenTest.layer())))
-    const caller = yield* Effect.forkChild(Effect.provideContext(Flow.execute({ n: 1 }), closed))
-    assert.isTrue(Exit.hasInterrupts(yield* Fiber.await(caller)))
+    for (const discard of [false, true]) {
+      const error: unknown = yield* Effect.flip(Effect.provideContext(Flow.execute({ n: 1 }, { discard }), closed))
+      assert.nestedPropertyVal(error, "reason._tag", "Closed")
+      assert.match(String(error), /"Flow" was not executed, because DgenWorkflow.layer or its tenant layer is closed/)
+    }
   }))
 
 describe("generated workflows", () => {

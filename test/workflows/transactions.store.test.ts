@@ -1,9 +1,9 @@
 /** Tests `startTx`, `completeTx` and `activityTx`, and values that cannot be stored. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Option, Schema } from "effect"
+import { Effect, Exit, Layer, Option, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
-import { Activity, DurableDeferred, Workflow } from "effect/workflow"
+import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { Account, at, balances, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
@@ -156,6 +156,50 @@ workflowSuite("transactions", (test) => {
   )
 
   test.slow(
+    "a signal that is too large is refused at its sender, and the deferred stays open",
+    Effect.gen(function*() {
+      const signal = Effect.as(openGate(Flow, 1, HUGE), "sent")
+      yield* startProcess(Flow.toLayer(({ n }) => n === 1 ? DurableDeferred.await(Gate) : signal))
+      yield* Flow.execute({ n: 1 }, { discard: true })
+      const inTransaction = DgenWorkflow.completeTx(Gate, { workflow: Flow, key: "1", exit: Exit.succeed(HUGE) })
+      const senders: ReadonlyArray<Effect.Effect<unknown, unknown, WorkflowEngine.WorkflowEngine | Tenant.Tenant>> = [
+        signal,
+        Tenant.transact(inTransaction),
+        Flow.execute({ n: 2 })
+      ]
+      for (const send of senders) assert.match(yield* defectOf(send), /the exit of the deferred "gate" is too large/)
+      yield* openGate(Flow, 1, "small")
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "small")
+    })
+  )
+
+  test(
+    "at each depth near the limit of nesting, an activity runs once, and whoever asks for the result gets an answer",
+    Effect.gen(function*() {
+      const Deep = Workflow.make("Deep", {
+        payload: { n: Schema.Int },
+        success: Schema.Json,
+        idempotencyKey: ({ n }) => `${n}`
+      })
+      const runs: Array<number> = []
+      const nest = (n: number) => Effect.sync(() => (runs.push(n), JSON.parse("[".repeat(n) + "]".repeat(n))))
+      yield* startProcess(Layer.merge(
+        Deep.toLayer(({ n }) => Activity.make({ name: "fetch", success: Schema.Json, execute: nest(n) })),
+        Flow.toLayer(({ n }) =>
+          Effect.as(
+            Effect.andThen(Deep.execute({ n }), Effect.flatMap(Deep.executionId({ n }), (id) => Deep.poll(id))),
+            "done"
+          )
+        )
+      ))
+      assert.strictEqual(yield* Flow.execute({ n: 496 }), "done")
+      for (const n of [497, 498, 499, 500]) assert.include(yield* defectOf(Flow.execute({ n })), "500 levels deep")
+      assert.deepStrictEqual(runs, [496, 497, 498, 499, 500])
+      yield* Deep.execute({ n: 498 })
+    })
+  )
+
+  test.slow(
     "a result that is too large or cannot be encoded ends or stops only its own execution",
     Effect.gen(function*() {
       const invalid = 5 as unknown as string
@@ -168,8 +212,7 @@ workflowSuite("transactions", (test) => {
         [activity(HUGE), /the result of the activity "a" is too large/],
         [activity(invalid), /Expected string/],
         [tx(HUGE), /the result of the activity "a" is too large/],
-        [tx(invalid), /the result of the activity "a" cannot be encoded/],
-        [DurableDeferred.await(Gate), /the exit of the deferred "gate" is too large/]
+        [tx(invalid), /the result of the activity "a" cannot be encoded/]
       ] as const
       const successes = [
         [HUGE, /"Flow", execution "\w+": the result is too large: 41\d+ bytes/],
@@ -180,7 +223,6 @@ workflowSuite("transactions", (test) => {
         yield* Flow.execute({ n: 50 + index }, { discard: true })
         assert.match((yield* untilStatus("stopped", 50 + index, Flow)).problem!.message, message)
       }
-      yield* openGate(Flow, cases.length - 1, HUGE)
       for (const [n, [, message]] of cases.entries()) assert.match(yield* defectOf(Flow.execute({ n })), message)
       assert.strictEqual(yield* Flow.execute({ n: 100 }), "fine")
       assert.strictEqual(yield* Tenant.transact(readCounter("count")), 0)

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Array, Clock, Deferred, Effect, Latch, Option, Schedule, Schema, Semaphore } from "effect"
 import { Activity, DurableClock, WorkflowEngine } from "effect/workflow"
 import { inject } from "vitest"
+import { repeatable } from "../../src/internal/workflows/replay/fiberStates.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { within } from "../support/within.ts"
 import {
@@ -132,12 +133,12 @@ workflowSuite("waits", (test) => {
   )
 
   test.slow(
-    "a promise in the function delays events and the suspension, and is a problem after ten seconds",
+    "a promise that a replay may repeat, as that of a schema, delays events and the suspension, and is a problem after ten seconds",
     Effect.gen(function*() {
       const log: Array<string> = []
       let resolve!: (value: string) => void
       const promise = new Promise<string>((done) => resolve = done)
-      const blocked = inOrder(note(log, "blocked"), Effect.promise(() => promise), note(log, "resolved"))
+      const blocked = inOrder(note(log, "blocked"), repeatable(Effect.promise(() => promise)), note(log, "resolved"))
       yield* startFlow(inOrder(concurrently(blocked, inOrder(awaitSignal("a"), note(log, "delivered"))), awaitGate))
       yield* Effect.all([start(), untilTrue(() => log.length > 0), signal("a"), Effect.sleep(2_000)])
       assert.deepInclude(yield* detailOf(), { status: "running", problem: undefined })

@@ -103,6 +103,15 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(seen, [[false, true, true], [false, false, true]])
   })
 
+  it("a promise and a callback take a resume, and a callback that only interrupts its fiber does not", () => {
+    const waits = [
+      Effect.promise(async () => 1),
+      Effect.callback((resume) => resume(Effect.void)),
+      Effect.callback(() => {})
+    ]
+    assert.deepStrictEqual(waits.map(Internals.canResume), [true, true, false])
+  })
+
   it("a deferred has a result only when it is complete", () => {
     const deferred = Deferred.makeUnsafe<number>()
     assert.isUndefined(Internals.pollDeferred(deferred))

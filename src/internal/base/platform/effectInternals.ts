@@ -52,6 +52,9 @@ export const isExternalWait = (primitive: object): boolean => {
   return fields["~effect/Effect/identifier"] === "Async" && fields.blockedOn === undefined
 }
 
+/** Returns whether an `Effect.callback` takes a `resume`. That of `Workflow.suspend` only interrupts its own fiber. */
+export const canResume = (callback: object): boolean => (callback as { register: () => unknown }).register.length > 0
+
 /** Evaluates a primitive as a fiber does whose tracer has no `context` hook. */
 export const evaluatePrimitive = <X>(primitive: Tracer.EffectPrimitive<X>, fiber: Fiber.Fiber<unknown, unknown>): X =>
   primitive["~effect/Effect/evaluate"](fiber)

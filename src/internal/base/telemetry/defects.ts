@@ -136,11 +136,21 @@ export const reportOnCommit = (
   tx: { readonly onCommit: Array<() => void> },
   failure: FinalFailure
 ): Effect.Effect<void> =>
+  Effect.flatMap(
+    ErrorReporter.CurrentErrorReporters,
+    (reporters) =>
+      reporters.size === 0 ? Effect.void : runOnCommit(tx, Effect.suspend(() => reportFinalFailure(failure)))
+  )
+
+/** Logs or reports once the transaction has committed, with the telemetry of the calling fiber. */
+export const runOnCommit = (
+  tx: { readonly onCommit: Array<() => void> },
+  telemetry: Effect.Effect<void>
+): Effect.Effect<void> =>
   Effect.map(Effect.context<never>(), (context) => {
-    if (Context.get(context, ErrorReporter.CurrentErrorReporters).size === 0) return
     // The context can be that of a pure handler, whose scheduler and guards must not apply after the commit.
     const settings = telemetrySettings(context).set(Clock.Clock.key, Context.get(context, Clock.Clock))
-    tx.onCommit.push(() => runForkClean(Context.makeUnsafe<never>(settings))(reportFinalFailure(failure)))
+    tx.onCommit.push(() => runForkClean(Context.makeUnsafe<never>(settings))(telemetry))
   })
 
 /**

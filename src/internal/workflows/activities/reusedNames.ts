@@ -5,13 +5,13 @@
  * A name is not reused by a replay, by another attempt of `Activity.retry`, or after a timeout or a race has cancelled
  * its first use. An activity that runs again may also call its own nested activities again.
  */
-import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
+import * as Activity from "effect/workflow/Activity"
 import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import { CurrentFinalizer } from "../run/finalizers.ts"
-import type { Frame } from "../run/runState.ts"
+import { CurrentKeyScope, deriveKey } from "../run/idempotencyKeys.ts"
+import { type Frame, withFrame } from "../run/runState.ts"
 import { formatAddress, formatEvent, fromEventKey, type Path, toEventKey } from "../storage/layout.ts"
 
 const REUSED_CLOCK = "is used again, and would keep its first deadline. Give each sleep its own name"
@@ -19,6 +19,8 @@ const REUSED_CLOCK = "is used again, and would keep its first deadline. Give eac
 /** A provider's key usually follows from the name, so a retry under a new name could charge twice. */
 const REUSED_ACTIVITY = "is called again, and would return the first result without running. To retry it, keep its " +
   "name and use Activity.retry instead of Effect.retry. Only different work, such as the next instalment, needs another name"
+
+const RENAME_ADVICE = "Rename only the later calls, because the history has the first call under its present name"
 
 const nameOf = (key: string) => fromEventKey(key)[1]
 
@@ -41,17 +43,9 @@ const isReused = ({ call: caller, run: { loop } }: Frame, key: string): boolean 
  * - Otherwise the execution is stopped, until new code renames the call or an interrupt ends it.
  */
 export const refuseReuse = ({ call, run }: Frame, problem: string): Effect.Effect<never> => {
-  if (run.owner.isStrict) {
-    run.strictFailure ??= problem
-    // The fiber waits here until the execution ends, so that a loop does not go on.
-    return run.reportMismatch(problem)
-  }
+  if (run.owner.isStrict) return run.failStrictly(problem)
   return Effect.flatMap(CurrentFinalizer, (finalizer) => {
-    if (finalizer !== undefined) {
-      finalizer.cause ??= Cause.die(new Error(problem))
-      // An enclosing activity would be tried again after any other defect.
-      return Effect.die(new PermanentFailure({ cause: problem }))
-    }
+    if (finalizer !== undefined) return run.finalizers.refuse(finalizer, problem)
     // For example, an interrupt has made `Effect.ensuring` run. A stop would keep the compensations from running.
     if (run.isFinalizing) {
       const text = `${formatAddress(run.address)}: the execution is ending, and has skipped a call, because ${problem}`
@@ -59,11 +53,7 @@ export const refuseReuse = ({ call, run }: Frame, problem: string): Effect.Effec
       const warn = call === undefined ? run.services.warn(text) : logWarning(text)
       return Effect.andThen(warn, call === undefined ? Effect.interrupt : Effect.die(new Error(problem)))
     }
-    run.reusedName ??= problem
-    // An interrupt must be able to end the execution, even in an uninterruptible region.
-    return Effect.interruptible(
-      run.loop.wait("reused name", { kind: "manual", isOrdered: false }) as Effect.Effect<never>
-    )
+    return run.refuse(`${problem}. ${RENAME_ADVICE}`)
   })
 }
 
@@ -76,3 +66,18 @@ export const checkReuse = (frame: Frame, path: Path): Effect.Effect<void> => {
   const advice = String(path[1]).startsWith(SLEEP_PREFIX) ? REUSED_CLOCK : REUSED_ACTIVITY
   return refuseReuse(frame, `${formatEvent(key)} ${advice}`)
 }
+
+/** Derives the key of `DgenWorkflow.idempotencyKey`, and checks whether the execution has used it for other work. */
+export const deriveCheckedKey = (name: string): Effect.Effect<string> =>
+  Effect.tap(deriveKey(name), (key) =>
+    Effect.withFiber((fiber) =>
+      withFrame((frame) => {
+        if (frame === undefined) return Effect.void
+        const { call, run } = frame
+        const isCompensating = run.isFinalizing || fiber.getRef(CurrentFinalizer) !== undefined ||
+          fiber.getRef(CurrentKeyScope)!.isCompensating
+        if (call !== undefined) return run.providerKeys.checkInActivity(call, name, key, isCompensating)
+        const mayRepeat = isCompensating || fiber.getRef(Activity.CurrentAttempt) > 1
+        return mayRepeat ? Effect.void : run.providerKeys.checkInFunction(name, key)
+      })
+    ))

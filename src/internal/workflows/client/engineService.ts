@@ -9,7 +9,7 @@
  * A `frame` says where the caller runs. It is `undefined` outside a workflow, and has a `call` inside an activity.
  * `ownFrame` returns it only if the caller belongs to the very execution that it addresses.
  *
- * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
+ * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted, and later ones fail.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -25,6 +25,7 @@ import type { DurableClock } from "effect/workflow/DurableClock"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
 import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
+import { backendError } from "../../backend/shared/errors.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { withMessages } from "../../base/diagnostics/formatError.ts"
 import { packValue } from "../../base/encoding/codec.ts"
@@ -44,6 +45,7 @@ import { decodeStored, executeActivity } from "../activities/activities.ts"
 import { checkReuse } from "../activities/reusedNames.ts"
 import { acceptsResult, takenElements } from "../durableQueue/elementOwnership.ts"
 import { startCleaner } from "../maintenance/cleaner.ts"
+import { repeatable } from "../replay/fiberStates.ts"
 import { findResumeRefusal } from "../retry/stepsAfterFailure.ts"
 import { recognizesWithCompensation } from "../run/cutOffs.ts"
 import { Callers } from "../run/failureLog.ts"
@@ -60,7 +62,15 @@ import { RunCache } from "../worker/runCache.ts"
 import { type Settings, startWorkflowWorker } from "../worker/worker.ts"
 import { checkDeferredName, checkExecutionId, checkInterruptedId } from "./deferredTokens.ts"
 import { onlyInOwnTenant } from "./ownTenant.ts"
-import { addressOf, type Engine, operate, ownFrame, query } from "./recordedOperations.ts"
+import {
+  addressOf,
+  type Engine,
+  isInFunction,
+  isNextOperationRecorded,
+  operate,
+  ownFrame,
+  query
+} from "./recordedOperations.ts"
 import { awaitStatus, CurrentCall, execute, isSettled, readStatus, toOutcome } from "./startAndAwait.ts"
 
 /** Replaces Effect's default schedule for the callers of a suspended execution. `awaitComplete` misses no result. */
@@ -68,6 +78,13 @@ const NO_POLLING = Schedule.spaced(Duration.infinity)
 
 /** The deferred that is being completed. Effect passes only its name and the encoded exit to an engine. */
 const CurrentDeferred = Context.Service<never, Exits.ExitSchemas>("effect-dgen/workflows/CurrentDeferred")
+
+const closedError = ({ _tag }: Workflow.Any) =>
+  backendError(
+    "Closed",
+    `the workflow ${formatElement(_tag)} was not executed, because DgenWorkflow.layer or its tenant layer is closed. ` +
+      "Execute it while the layer's scope is open"
+  )
 
 /** Waits if the caller is `DurableDeferred.await` in a run. Any other caller gets `None` for a deferred without an exit. */
 const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: DurableDeferred.AnyWithProps) {
@@ -96,8 +113,16 @@ const deferredDone = Effect.fnUntraced(function*(
 ) {
   const address = { workflow: workflowName, id: executionId }
   const path = ["deferred", deferredName] as const
-  const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
+  const sender = yield* withFrame(Effect.succeed)
+  const frame = ownFrame(engine, sender, address)
+  const kind = `signal/${deferredName}`
   const checked = yield* Effect.result(Exits.toDeferredExit(address, deferredName, yield* CurrentDeferred, exit))
+  // The sender of a signal can send a smaller one. A queue's worker and the execution itself cannot, so their waiters
+  // get the defect.
+  if (checked._tag === "Failure" && frame === undefined && !deferredName.startsWith(DURABLE_QUEUE_PREFIX)) {
+    const isReplayed = isInFunction(sender) && isNextOperationRecorded(sender, kind, address)
+    if (!isReplayed) return yield* Effect.die(checked.failure)
+  }
   const stored = checked._tag === "Success" ? checked.success : Exits.defectExit(checked.failure)
   const store = (tx: Attempt) =>
     Effect.map(
@@ -118,7 +143,6 @@ const deferredDone = Effect.fnUntraced(function*(
     queueElement?.name === deferredName
       ? Effect.asVoid(Effect.when(store(tx), acceptsResult(tx, address, queueElement)))
       : store(tx)
-  const kind = `signal/${deferredName}`
   const bytes = packValue(stored).length
   // Records where the execution completed its own deferred, so that an operator's retry can discard it.
   frame?.run.loop.note(Layout.toEventKey(path), frame.call?.wait.key)
@@ -269,6 +293,8 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       const call = base.execute(workflow, { ...options, suspendedRetrySchedule })
       const awaited = discard ? call : callers.during({ workflow: workflow._tag, id }, call)
       return Effect.flatMap(CurrentFrame, (frame) => {
+        // Effect's signature cannot declare the error. A run that is closing must not record it as a result.
+        if (frame === undefined && engine.stopped.isOpen()) return Effect.fail(closedError(workflow) as never)
         // Effect interrupts the child of an interrupted parent. This engine does that itself within a tenant, and a
         // child that a finalizer starts must not be interrupted at all.
         const ignoresInterrupt = frame?.run.owner.tenant === tenant || frame?.run.isFinalizing === true
@@ -280,7 +306,8 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
         Effect.andThen(
           Effect.orDie(checkDeferredName(deferred, options.deferredName)),
           Effect.provideService(
-            base.deferredDone(deferred, { ...options, exit: withMessages(exit, "defects") }),
+            // Effect encodes the exit again, and a schema can await a promise.
+            repeatable(base.deferredDone(deferred, { ...options, exit: withMessages(exit, "defects") })),
             CurrentDeferred,
             deferred
           )

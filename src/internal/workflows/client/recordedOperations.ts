@@ -26,8 +26,9 @@ import { type Frame, withFrame } from "../run/runState.ts"
 import type { Instance } from "../run/workflowFunction.ts"
 import type { EagerStarter } from "../start/eagerStart.ts"
 import * as Exits from "../storage/exits.ts"
-import type { Address, Path } from "../storage/layout.ts"
+import { type Address, type Path, toEventKey } from "../storage/layout.ts"
 import { persist } from "../storage/persist.ts"
+import { checkDepth } from "../storage/values.ts"
 
 /**
  * Bytes that each operation adds to the estimated size of a commit. This limits a commit to about 50 operations,
@@ -64,15 +65,25 @@ export const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Addr
   return ["value", `${name}#${run.loop.nextOrdinal(name)}`]
 }
 
+/** Returns whether the history has the function's next operation of this kind, so that a replay must not refuse it. */
+export const isNextOperationRecorded = ({ run: { loop } }: Frame, kind: string, { id, workflow }: Address): boolean => {
+  const name = `${kind}/${workflow}/${id}`
+  return loop.isMarked(toEventKey(["value", `${name}#${loop.peekOrdinal(name)}`]))
+}
+
 /** Returns whether the caller is a workflow's function itself, and not one of its activities. */
-const isInFunction = (frame: Frame | undefined): frame is Frame => frame !== undefined && frame.call === undefined
+export const isInFunction = (frame: Frame | undefined): frame is Frame =>
+  frame !== undefined && frame.call === undefined
 
 /** Runs an effect whose value is JSON. For a workflow's function it records the exit, which a replay returns instead. */
 export const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): Effect.Effect<A> =>
   withFrame((frame) => {
     if (!isInFunction(frame)) return effect
     // `perform` records a defect in the form of a stored exit, so a success needs that form too.
-    const exit = Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))
+    const exit = Effect.flatMap(
+      effect,
+      (value) => checkDepth({ address, name: "the result" }, { _tag: "Success", value: value ?? null })
+    )
     const stored = frame.run.calls.perform(frame.call, toOperation(frame, kind, address), exit)
     return Effect.flatMap(stored, (json) => Exits.fromStoredExit(json, Exits.decodeDefect) as Exit.Exit<A>)
   })

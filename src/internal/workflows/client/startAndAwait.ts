@@ -11,6 +11,7 @@
  * must get the same answers again, so `recorded` and `query` store them in its history.
  */
 import type * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Workflow from "effect/workflow/Workflow"
@@ -18,6 +19,7 @@ import type * as WorkflowEngine from "effect/workflow/WorkflowEngine"
 import { markReported, moveFieldsToStack } from "../../base/diagnostics/formatError.ts"
 import { packValue } from "../../base/encoding/codec.ts"
 import type { Creation } from "../../base/encoding/identity.ts"
+import { valueBytes } from "../../base/memory/valueSize.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { CurrentWork } from "../../base/scheduling/workClass.ts"
@@ -31,9 +33,12 @@ import { decodeStored } from "../activities/activities.ts"
 import { queueingOf } from "../definition/limitsAndOptions.ts"
 import { placeOf } from "../run/calls.ts"
 import { noteAwaited, protect } from "../run/children.ts"
+import { CurrentFinalizer } from "../run/finalizers.ts"
+import { OperationRefusal } from "../run/history.ts"
 import { CurrentKeyScope } from "../run/idempotencyKeys.ts"
-import { type Frame, noteStart, withFrame } from "../run/runState.ts"
+import { CurrentFrame, type Frame, noteStart, withFrame } from "../run/runState.ts"
 import type { EagerRun, Status } from "../start/eagerStart.ts"
+import { describeOtherPayload, listOtherFields, readOtherFields, warnOfOtherFields } from "../start/otherPayload.ts"
 import { chooseSalt, describeStart } from "../start/salt.ts"
 import * as Exits from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
@@ -44,6 +49,8 @@ import { invalidId, isExecutionId } from "./deferredTokens.ts"
 import {
   addressOf,
   type Engine,
+  isInFunction,
+  isNextOperationRecorded,
   OPERATION_BYTES,
   ownFrame,
   persistForCaller,
@@ -134,6 +141,8 @@ export const isSettled = (state: State): boolean => state.status !== "running"
 interface Started extends Status {
   readonly eager?: EagerRun
   readonly watch?: Watch
+  /** Why the caller must stop instead of joining the execution that exists. */
+  readonly refusal?: string
 }
 
 /**
@@ -167,7 +176,9 @@ const awaitStarted = (engine: Engine, address: Address, started: Started, isDone
 /** A start whose payload is already encoded. `run` starts the execution unless it exists. */
 interface Start {
   readonly run: (tx: Attempt, salt: string, parent?: Address) => Effect.Effect<Started>
-  readonly payload: object
+  /** Compares the payload with the stored one. Returns the problem if the caller must stop, and otherwise logs it. */
+  readonly check: (tx: Attempt) => Effect.Effect<string | undefined>
+  readonly payload: { readonly value: unknown }
   readonly creation: Creation
 }
 
@@ -175,11 +186,21 @@ const prepareStart = Effect.fnUntraced(function*(
   { registered, tenant }: Engine,
   workflow: Workflow.Any,
   address: Address,
-  payload: unknown
+  payload: unknown,
+  mayStop: () => boolean
 ) {
   const encoded = yield* encodePayload(tenant, workflow, address, payload)
   const queueing = queueingOf(workflow, payload)
-  const trace = currentTraceContext(yield* Effect.context<never>())
+  const context = yield* Effect.context<never>()
+  const trace = currentTraceContext(context)
+  const check: Start["check"] = Effect.fnUntraced(function*(tx) {
+    // The transaction of a child runs in its parent's driver, which lacks the services that the function has provided.
+    const services = Context.get(context, CurrentFrame)?.run.services.leave(context)
+    const fields = yield* readOtherFields(tx, workflow, address, encoded.value, services)
+    if (fields.length > 0 && mayStop()) return describeOtherPayload(address, fields)
+    yield* warnOfOtherFields(tx, address, fields)
+    return undefined
+  })
   const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, parent) {
     // Tools must know which fields to hide. A process with a worker has stored that when the worker started.
     if (!registered.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
@@ -189,10 +210,12 @@ const prepareStart = Effect.fnUntraced(function*(
     if (eager !== undefined) return { state: eager.rows.state, eager }
     // This also covers a caller that waits for an existing execution, because every wait begins with a start.
     expectWorker(tx.keyspace, Executions.jobTypeOf(address.workflow))
-    const { state } = yield* Executions.start(tx, address, stored, trace, queueing)
+    const { started, state } = yield* Executions.start(tx, address, stored, trace, queueing)
+    const refusal = started ? undefined : yield* check(tx)
+    if (refusal !== undefined) return { state, refusal }
     return isSettled(state) && parent === undefined ? yield* readStatus(tx, address) : { state }
   })
-  return { run, payload: encoded, creation: describeStart(workflow, address, payload, encoded.value) }
+  return { run, check, payload: encoded, creation: describeStart(workflow, address, payload, encoded.value) }
 })
 
 /**
@@ -200,28 +223,57 @@ const prepareStart = Effect.fnUntraced(function*(
  * again, because an operator may have removed it.
  */
 const startChild = (frame: Frame, child: Address, start: Start, isStartedByFinalizer: boolean): Effect.Effect<void> => {
-  const { address: parent, calls, history, salt } = frame.run
+  const { address: parent, calls, history, loop, salt } = frame.run
   const path = ["child", child.workflow, child.id] as const
   // A replay skips finished activities, so their starts must not shift the numbers of the function's operations.
   const operation = frame.call === undefined
     ? toOperation(frame, "startChild", child)
     : ["value", Layout.toEventKey(path)] as const
-  const link = (tx: Attempt) =>
-    history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, parent), ({ state }) => {
+  const name = `startChild/${child.workflow}/${child.id}`
+  noteStart(frame, name)
+  const link = (tx: Attempt): Effect.Effect<string | undefined> => {
+    if (history.get(path) !== undefined) {
+      // `checkRepeatedChild` has compared the function's own calls, and a call that an operator's retry repeats keeps
+      // its child.
+      const needsCheck = isStartedByFinalizer || loop.marks.noted.has(Layout.toEventKey(["value", `${name}#0`]))
+      return needsCheck ? start.check(tx) : Effect.undefined
+    }
+    return Effect.flatMap(start.run(tx, salt, parent), ({ refusal, state }) => {
       const entry = Executions.linkChild(tx, parent, child)
       // The end of the parent must not interrupt a child that cleans up after it.
       if (isStartedByFinalizer) protect(tx, child)
       tx.onCommit.push(() => history.remember(path, entry))
-      return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
+      return Effect.as(isFinished(state!) ? Executions.wakeParents(tx, child, [parent]) : Effect.void, refusal)
     })
+  }
+  const linkUnlessRefused = (tx: Attempt) =>
+    Effect.flatMap(link(tx), (message) => message ? Effect.fail(new OperationRefusal({ message })) : Effect.void)
   const bytes = packValue(start.payload).length + OPERATION_BYTES
-  noteStart(frame, `startChild/${child.workflow}/${child.id}`)
-  return Effect.map(calls.stage(frame.call, operation, bytes, link), () => {
+  return Effect.map(calls.stage(frame.call, operation, bytes, linkUnlessRefused), () => {
     if (history.get(path) !== undefined) return
     // The parent runs again after a defect, and has forgotten this child, which may have ended in the meantime.
     history.stageOperation(bytes, link)
     history.hasUnread = true
   })
+}
+
+/**
+ * Stops the function if it has already executed this key with another payload. The store cannot always show that,
+ * because the first execution may have been removed, or may start only in the same commit.
+ */
+const checkRepeatedChild = (frame: Frame, workflow: Workflow.Any, child: Address, kind: string, payload: unknown) => {
+  const { run } = frame
+  const key = Layout.toAddressKey(child)
+  if (!run.childPayloads.has(key)) {
+    run.childPayloads.set(key, payload)
+    run.history.heapBytes += valueBytes(payload)
+    return Effect.void
+  }
+  if (isNextOperationRecorded(frame, kind, child)) return Effect.void
+  return Effect.flatMap(
+    listOtherFields(workflow, child, run.childPayloads.get(key), payload),
+    (fields) => fields.length === 0 ? Effect.void : run.refuse(describeOtherPayload(child, fields))
+  )
 }
 
 /** Starts an execution that is not a child, and waits for it unless `isDone` is `undefined`. */
@@ -240,7 +292,7 @@ const executeRoot = Effect.fnUntraced(function*(
     if (executeCall.epoch === tx.epoch) return readStatus(tx, address)
     return Effect.map(
       start.run(tx, salt),
-      (started) => isDone ? watchStarted(tx, address, started) : started
+      (started) => isDone && started.refusal === undefined ? watchStarted(tx, address, started) : started
     )
   }
   const started = query(engine, "start", address, begin)
@@ -248,6 +300,11 @@ const executeRoot = Effect.fnUntraced(function*(
   const status = yield* executeCall.epoch === undefined
     ? started
     : Effect.provideService(started, CurrentWork, { gate: engine.tenant.gate })
+  const { refusal } = status
+  // Only a workflow's function is refused, and `recorded` runs this effect as its call.
+  if (refusal !== undefined) {
+    return yield* withFrame((frame) => frame?.run.refuseCall(frame.call!, refusal) ?? Effect.interrupt)
+  }
   executeCall.epoch = epoch
   if (isDone === undefined) return undefined
   const settled = yield* awaitStarted(engine, address, status, isDone)
@@ -270,11 +327,18 @@ export const execute = Effect.fnUntraced(function*(
   // A direct caller of the engine chooses the id. With one of another form, no signal or interrupt would be accepted.
   if (!isExecutionId(id)) return yield* Effect.die(invalidId("started"))
   const address = { workflow: workflow._tag, id }
-  const start = yield* prepareStart(engine, workflow, address, payload)
   const frame = yield* withFrame(Effect.succeed)
+  // A stop in a compensation would hold up the others. An interrupt can begin them before the start commits.
+  const isInFinalizer = (yield* CurrentFinalizer) !== undefined
+  const mayStop = () => isInFunction(frame) && !isInFinalizer && !frame.run.isFinalizing
+  const start = yield* prepareStart(engine, workflow, address, payload, mayStop)
   // Only a parent that this fiber is running, in the same tenant, can be linked to its child.
-  const isChild = parent !== undefined && detached !== true && ownFrame(engine, frame, addressOf(parent)) !== undefined
-  if (!isChild || ownFrame(engine, frame, address) !== undefined) {
+  const isChild = parent !== undefined && detached !== true &&
+    ownFrame(engine, frame, addressOf(parent)) !== undefined && ownFrame(engine, frame, address) === undefined
+  if (mayStop() && frame!.run.owner.tenant === engine.tenant) {
+    yield* checkRepeatedChild(frame!, workflow, address, isChild ? "startChild" : "execute", start.payload.value)
+  }
+  if (!isChild) {
     if (frame !== undefined) noteStart(frame, `execute/${address.workflow}/${id}`)
     // A parent of another tenant or engine must not suspend, because nothing would wake it.
     const isDone = parent === undefined ? isSettled : isFinished

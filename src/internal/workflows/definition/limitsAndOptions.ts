@@ -29,6 +29,10 @@ import { fitToKey } from "./fitToKey.ts"
 /** The value is validated when it is used, because `annotate` cannot fail. */
 export const Limits = Context.Reference<object>("effect-dgen/DgenWorkflow/Limits", { defaultValue: () => ({}) })
 
+export const VaryingFields = Context.Reference<ReadonlyArray<string>>("effect-dgen/DgenWorkflow/VaryingFields", {
+  defaultValue: () => []
+})
+
 /** Maximum size of a packed concurrency key that is stored as it is, in bytes. */
 const MAX_KEY_BYTES = 1_000
 
@@ -88,6 +92,14 @@ export const limitsOf = memoize((workflow: Workflow.Any) => {
     })
   }
   return { concurrencyKey, flow, leaseTimeoutMillis, priority: priority as number | Function }
+})
+
+/** Returns the validated annotation `VaryingFields`. Throws `InvalidOption`. */
+export const varyingFieldsOf = memoize((workflow: Workflow.Any): ReadonlyArray<string> => {
+  const names = Object.keys(workflow.payloadSchema.fields)
+  const expected = `an array of the payload's fields, which are ${names.map((name) => formatElement(name)).join(", ")}`
+  const rules = { VaryingFields: Options.rule(Schema.Array(Schema.Literals(names)), expected) }
+  return parse(workflow, rules, { VaryingFields: Context.get(workflow.annotations, VaryingFields) }).VaryingFields
 })
 
 const derive = <A>(workflow: Workflow.Any, option: string, compute: () => A): A => {
@@ -159,6 +171,8 @@ const resolvePriority = (workflow: Workflow.Any, priority: number | Function, pa
 /** Applies the annotation and the options of `startTx` to a payload. Throws `InvalidOption`. */
 export const queueingOf = (workflow: Workflow.Any, payload: unknown, options?: unknown): Queueing => {
   const declared = limitsOf(workflow).priority
+  // A wrong annotation must show at the first start, and not only once two payloads differ.
+  varyingFieldsOf(workflow)
   const { delayMillis = 0, onEnd, priority: chosen } = options === undefined
     ? {}
     : parse(workflow, START_RULES, options)

@@ -217,9 +217,14 @@ export class EventLoop {
 
   /** Counts the uses of a name, from 1. */
   nextOrdinal(name: string): number {
-    const ordinal = (this.#usesByName.get(name) ?? 0) + 1
+    const ordinal = this.peekOrdinal(name)
     this.#usesByName.set(name, ordinal)
     return ordinal
+  }
+
+  /** Returns what `nextOrdinal` will return, without counting a use. */
+  peekOrdinal(name: string): number {
+    return (this.#usesByName.get(name) ?? 0) + 1
   }
 
   /** Whether the function has received an event, or awaits it. */
@@ -280,6 +285,11 @@ export class EventLoop {
         if (wasWaiting && wait.waiters.size === 0) this.#cancel(wait)
       })
     }, { blockedOn: EVENT })
+  }
+
+  /** Blocks the current fiber until it is interrupted or the run is dropped. */
+  waitForever(): Effect.Effect<never> {
+    return this.wait("forever", { kind: "manual", isOrdered: false }) as Effect.Effect<never>
   }
 
   /** Marks that the function has ended, unless an earlier run has. */

@@ -24,6 +24,10 @@ export const repeatable = Effect.provideService(IsRepeatable, true)
 /** The fibers whose next wait is repeatable too: it is for a digest with which Effect computes an id. */
 export const digestingFibers = new WeakSet<object>()
 
+/** Whether the promise or callback that a fiber is about to await is one that a replay is meant to repeat. */
+export const isRepeatableWait = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+  digestingFibers.has(fiber) || fiber.getRef(IsRepeatable) === true
+
 /**
  * - `fiber`: it waits for other fibers of this supervisor, or forever.
  * - `semaphore`, `shared`: it waits for a primitive such as a latch, which these fibers or any others may release.

@@ -124,6 +124,11 @@ export class Marks {
     }
   }
 
+  /** Whether no loaded mark shows that an earlier run has got through the code that follows the event at `index`. */
+  isAtEnd(index: number): boolean {
+    return index >= this.#completeBeforeIndex
+  }
+
   /** Whether no earlier run has marked this wait up to the point that the replay has reached. */
   isUnexpected(id: string): boolean {
     const firstMarkedAt = this.#firstMarkIndexes.get(id) ?? Infinity

@@ -48,7 +48,7 @@ import {
 } from "../storage/layout.ts"
 import { recordMetric } from "../storage/metrics.ts"
 import type { Finalizers } from "./finalizers.ts"
-import type { History } from "./history.ts"
+import type { History, OperationRefusal } from "./history.ts"
 import type { Lease, Transactor } from "./lease.ts"
 
 /** A call that runs in a fiber of its own. */
@@ -63,7 +63,11 @@ export interface Call {
   progressAt?: number
   /** The event keys of the activities and clocks that its body has used since it last began (`reusedNames.ts`). */
   readonly nestedKeys: Set<string>
+  /** The idempotency keys that its body has derived, as the step's entry stores them. */
+  providerKeys?: Array<string>
   hasEnded: boolean
+  /** Set if the run stops because of this call or one inside it. Its end is then not recorded. */
+  isRefused?: true
   /** Set if the call has suspended the execution instead of ending. */
   suspended?: Workflow.Suspended
 }
@@ -105,7 +109,9 @@ export class Calls {
 
   /** Whether a call does more than wait for events. */
   get isInProgress(): boolean {
-    for (const { fibers, suspended } of this.open) if (suspended === undefined && !fibers.isWaiting) return true
+    for (const { fibers, isRefused, suspended } of this.open) {
+      if (suspended === undefined && !isRefused && !fibers.isWaiting) return true
+    }
     return false
   }
 
@@ -139,7 +145,12 @@ export class Calls {
    * Performs a write without a result, such as a signal to another execution, as part of the run's next commit. `body`
    * must be idempotent, and writes about `bytes`. The history gets only its mark.
    */
-  stage(caller: Call | undefined, path: Path, bytes: number, body: (tx: Attempt) => Effect.Effect<void>) {
+  stage(
+    caller: Call | undefined,
+    path: Path,
+    bytes: number,
+    body: (tx: Attempt) => Effect.Effect<void, OperationRefusal>
+  ) {
     const { history, loop } = this.#run
     return this.#wait(path, {
       kind: "call",
@@ -198,8 +209,12 @@ export class Calls {
           }),
         write: (tx, existing) => {
           const at = tx.timeMillis
-          if (endsCall) writeEntry(tx, history.keyOf(grantedMark!.path), { at, value: [grantedMark!.mark] })
-          if (existing) return Effect.succeed(existing)
+          if (endsCall) {
+            writeEntry(tx, history.keyOf(grantedMark!.path), { at, value: [grantedMark!.mark], guarded: true })
+          }
+          if (existing) {
+            return Effect.succeed(existing)
+          }
           const counted = this.#countStep(tx, run.lease)
           return Effect.as(counted, writeEntry(tx, key, { at, startedAt, isTransaction: true, value }))
         }
@@ -274,7 +289,8 @@ export class Calls {
       if (isActivity) this.hasLastActivityFailed = Predicate.isTagged(value, "Failure")
       // An `activityTx` has recorded its step, and the first value of a name stays.
       if (value === undefined || wait.hasResult?.(wait)) return
-      run.history.put(path, { at, startedAt, value })
+      const { providerKeys } = call
+      run.history.put(path, { at, startedAt, value, ...providerKeys && { providerKeys } })
       if (path[0] === "step") run.history.stageUpdate((tx, lease) => this.#countStep(tx, lease))
     }
     wait.onRecord = onRecord
@@ -291,7 +307,7 @@ export class Calls {
     fiber.addObserver((exit) => {
       call.hasEnded = true
       this.cancelled.delete(fiber)
-      if (wait.isRecorded || wait.waiters.size === 0) return run.onChange()
+      if (wait.isRecorded || wait.waiters.size === 0 || call.isRefused) return run.onChange()
       value = Exit.isSuccess(exit) ? exit.value ?? null : toFailure(exit)
       if (isInstanceOf(value, Workflow.Suspended)) call.suspended = value
       else run.loop.complete(wait, run.now)

@@ -62,12 +62,15 @@ export interface Finalizer {
   keys?: { readonly request: string; readonly undo: string }
   /** The first activity that it calls, as `formatAttempt` returns it. */
   firstActivity?: string
-  /** Why it has died. A reused name sets this at once, because the finalizer could catch that defect. */
+  /** Why it has died. A refusal sets this at once, because the finalizer could catch that defect. */
   cause?: Cause.Cause<unknown>
 }
 
 /** The finalizer that a fiber runs, also inside that finalizer's activities. */
 export const CurrentFinalizer = optionalReference<Finalizer>("workflows/CurrentFinalizer")
+
+/** Stands for the finalizers that belong to no scope, and that therefore cannot be followed one by one. */
+const CLEAN_UP: Finalizer = { place: "a clean-up such as Effect.ensuring or Effect.onInterrupt", isInActivity: false }
 
 /** Ends a finalizer that is given up. Nothing retries this defect. */
 export const dieAsGivenUp: Effect.Effect<never> = Effect.suspend(() =>
@@ -221,6 +224,21 @@ export class Finalizers {
       return (exit) => this.#close(finalizer, instance, Effect.suspend(() => close(exit)))
     })
     return followed
+  }
+
+  /**
+   * Lets a finalizer die before a mistake, even if it catches the defect. Without `finalizer`, the caller is other code
+   * that runs while the execution ends. That code is interrupted instead, because its defect would change the result.
+   */
+  refuse(finalizer: Finalizer | undefined, problem: string): Effect.Effect<never> {
+    const cause = Cause.die(new Error(problem))
+    if (finalizer === undefined) {
+      if (!this.isGivenUp(CLEAN_UP)) this.#deaths.push(this.#fail(CLEAN_UP, cause))
+      return Effect.interrupt
+    }
+    finalizer.cause ??= cause
+    // An enclosing activity would be tried again after any other defect.
+    return Effect.die(new PermanentFailure({ cause: problem }))
   }
 
   /** Counts a finalizer as crashed while `backoff` runs. */

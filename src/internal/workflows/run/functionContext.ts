@@ -1,7 +1,8 @@
 /**
  * The services that a workflow's function gets in place of the process's own, so that a replay behaves like the first
- * run and repeats nothing. Its clock shows the time of the latest event, its random numbers are seeded, and a guard
- * refuses operations on the store. Logs, metrics and spans are muted during a replay. Activities get the real services.
+ * run and repeats nothing. Its clock shows the time of the latest event, its random numbers are seeded, and guards
+ * refuse promises and operations on the store. Logs, metrics and spans are muted during a replay. Activities get the
+ * real services.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -22,6 +23,7 @@ import { notAnEffect } from "../../base/diagnostics/unresolved.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { evaluatePrimitive } from "../../base/platform/effectInternals.ts"
 import { makeWebCrypto } from "../../base/platform/webCrypto.ts"
+import { withAsyncGuard } from "../../base/runtime/asyncGuard.ts"
 import { seededRandom } from "../../base/runtime/seededRandom.ts"
 import { detachEntry, logWarning } from "../../base/telemetry/logging.ts"
 import { makeClock } from "../../base/time/clock.ts"
@@ -32,13 +34,18 @@ import { ForkFailures } from "./forkFailures.ts"
 
 /**
  * Effect computes ids with Web Crypto, whose digests could complete in another order in a replay. These complete in
- * request order. `digestingFibers` and `repeatable` keep such a wait from being reported as a misplaced side effect.
+ * request order. `digestingFibers` and `repeatable` keep such a wait from being refused as a misplaced side effect.
  */
-const orderedCrypto = makeWebCrypto((task) => {
-  const fiber = Fiber.getCurrent()
-  if (fiber !== undefined) digestingFibers.add(fiber)
-  task()
-})
+const { subtle, ...crypto } = makeWebCrypto((task) => task())
+const orderedCrypto = {
+  ...crypto,
+  // Effect reads this just before it awaits a digest, and so before the guard sees that wait.
+  get subtle() {
+    const fiber = Fiber.getCurrent()
+    if (fiber !== undefined) digestingFibers.add(fiber)
+    return subtle
+  }
+}
 
 /** A span that no tracer sees. The span of the current run takes its place as a parent. */
 class SilentSpan extends Tracer.NativeSpan {}
@@ -66,7 +73,8 @@ export class FunctionContext {
     loop: EventLoop,
     seed: string,
     sleep: Clock.Clock["sleep"],
-    guard: OperationGuard
+    guard: OperationGuard,
+    guardWait: (wait: Effect.Effect<unknown>) => Effect.Effect<unknown>
   ) {
     const services = new Map(real.mapUnsafe)
     const replace = <A>(reference: Context.Reference<A>, make: (original: A) => A) => {
@@ -109,14 +117,19 @@ export class FunctionContext {
           return typeof member === "function" ? member.bind(target) : member
         }
       }))
-    replace(Tracer.Tracer, (tracer) => ({
-      context: refusePromises(tracer.context?.bind(tracer) ?? evaluatePrimitive),
-      span: (options) => {
-        const isChildOfRun = isRunSpan(Option.getOrUndefined(options.parent)) && !options.root
-        const linked = isChildOfRun ? { ...options, parent: this.span } : options
-        return loop.isReplaying ? new SilentSpan(linked) : tracer.span(linked)
-      }
-    }))
+    replace(Tracer.Tracer, (tracer) =>
+      withAsyncGuard(
+        {
+          context: refusePromises(tracer.context?.bind(tracer) ?? evaluatePrimitive),
+          span: (options) => {
+            const isChildOfRun = isRunSpan(Option.getOrUndefined(options.parent)) && !options.root
+            const linked = isChildOfRun ? { ...options, parent: this.span } : options
+            return loop.isReplaying ? new SilentSpan(linked) : tracer.span(linked)
+          }
+        },
+        guardWait,
+        (fiber) => loop.fibers.has(fiber)
+      ))
     // Even the shortest `DurableClock.sleep` is stored.
     services.set(DurableClock.InMemoryThreshold.key, Duration.zero)
     this.#realContext = real

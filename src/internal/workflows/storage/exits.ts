@@ -131,11 +131,11 @@ const shortenReason = (reason: StoredReason): StoredReason => {
  * original message.
  */
 export const fitExit = (subject: Subject, schemas: ExitSchemas, exit: StoredExit): Effect.Effect<StoredExit, Error> =>
-  Effect.catch(checkStorable(subject, exit), (rejection) => {
+  Effect.catch(checkStorable(subject, exit, "value"), (rejection) => {
     // An error with redacted parts is not quoted, because its encoded form has them in plain text.
     if (exit._tag === "Success" || hasSecret(schemas.errorSchema as Schema.Top)) return Effect.fail(rejection)
     const message = formatThrownMessage(Cause.squash((fromStoredExit(exit) as Exit.Failure<never, unknown>).cause))
-    return checkStorable(subject, { ...exit, cause: exit.cause.map(shortenReason) }).pipe(
+    return checkStorable(subject, { ...exit, cause: exit.cause.map(shortenReason) }, "value").pipe(
       Effect.tap((shortened) => decodeExit(subject, schemas, shortened)),
       // @effect-diagnostics-next-line globalErrorInEffectFailure:off
       Effect.mapError(() => new Error(`${rejection.message}. The error was: ${message}`))

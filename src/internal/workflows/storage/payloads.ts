@@ -35,7 +35,7 @@ export const encodePayload = Effect.fnUntraced(function*(
   // The key is stored only if it cannot contain a secret, and leads to this id. A random key, for example, does not.
   const mayStoreKey = mask === false && computeExecutionId(address.workflow, idempotencyKey) === address.id
   return {
-    ...yield* checkStorable(subject, { value, mask }),
+    ...yield* checkStorable(subject, { value, mask }, "entry"),
     ...mayStoreKey && { key: toStoredKey(address.workflow, idempotencyKey) },
     ...starter && { starter }
   }

@@ -41,15 +41,27 @@ const unstorable = (subject: Subject, problem: string) => new UnstorableValue(in
 const inField = ({ field, problem }: { readonly field: string; readonly problem: string }): string =>
   field === "" ? problem : `${problem} at ${field}`
 
-/** Returns a copy of `json` as a later read returns it. Fails if the store cannot hold it. */
-export const checkStorable = <A>(subject: Subject, json: A): Effect.Effect<A, Error> => {
-  const packed = tryPackValue(json)
-  if (Result.isFailure(packed)) {
-    const toError = packed.failure.isTooDeep === true ? unstorable : invalid
-    return Effect.fail(toError(subject, `cannot be encoded: ${inField(packed.failure)}`))
-  }
-  const { length } = packed.success
-  if (length <= DATA_LIMIT_BYTES) return Effect.succeed(Result.getOrThrow(unpackValue(packed.success)) as A)
+const pack = (subject: Subject, json: unknown): Result.Result<Uint8Array, Error> =>
+  Result.mapError(
+    tryPackValue(json),
+    (failure) => (failure.isTooDeep === true ? unstorable : invalid)(subject, `cannot be encoded: ${inField(failure)}`)
+  )
+
+/** Dies unless an entry can hold `json`. Its parts have been stored before, but not as deeply nested. */
+export const checkDepth = <A>(subject: Subject, json: A): Effect.Effect<A> =>
+  Effect.as(Effect.orDie(Effect.fromResult(pack(subject, [json]))), json)
+
+/**
+ * Returns a copy of `json` as a later read returns it. Fails if the store cannot hold it. The `value` of an entry lies
+ * one level deeper than the `entry` itself, and that level counts toward the limit of nesting.
+ */
+export const checkStorable = <A>(subject: Subject, json: A, role: "entry" | "value"): Effect.Effect<A, Error> => {
+  const packed = pack(subject, role === "entry" ? json : [json])
+  if (Result.isFailure(packed)) return Effect.fail(packed.failure)
+  // An array of one element adds one byte.
+  const bytes = role === "entry" ? packed.success : packed.success.subarray(1)
+  const { length } = bytes
+  if (length <= DATA_LIMIT_BYTES) return Effect.succeed(Result.getOrThrow(unpackValue(bytes)) as A)
   const advice = "Store the data elsewhere and pass a reference"
   return Effect.fail(
     unstorable(subject, `is too large: ${length} bytes, and the limit is ${DATA_LIMIT_BYTES}. ${advice}`)

@@ -53,8 +53,8 @@ const replayHistory = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<Re
     const progress = loop.run()
     // `mismatch` describes a stored value that the new schemas cannot decode.
     if (run.mismatch !== undefined) return { kind: "undecodable", message: run.mismatch }
-    // A reused name is ignored after an interrupt, because the execution has then gone on to its compensations.
-    if (run.reusedName !== undefined && !isInterrupted) return { kind: "divergence", message: run.reusedName }
+    // A refusal is ignored after an interrupt, because the execution has then gone on to its compensations.
+    if (run.refusal !== undefined && !isInterrupted) return { kind: "divergence", message: run.refusal }
     if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
     const deadline = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
     if (progress === "yielded" || iterations % Replay.ITERATIONS_PER_SLICE === 0) yield* Effect.yieldNow

@@ -172,7 +172,7 @@ export const resume = Effect.fnUntraced(function*(
   const state = yield* requireState(tx, address)
   const refusal = yield* findResumeRefusal(tx, address, state)
   if (refusal !== undefined) {
-    return yield* refuse(address, state, "afterFailure", `${refusal}. The execution was not resumed`)
+    return yield* refuse(address, state, "afterFailure", refusal)
   }
   if (state.problem?.expired === undefined || force) return yield* Executions.resume(tx, address)
   const why = `${sanitizeText(state.problem.message)}. ${EXPIRY_REMEDY} The execution was not resumed`

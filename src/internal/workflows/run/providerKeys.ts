@@ -1,0 +1,125 @@
+/**
+ * Detects that two activities derive the same idempotency key for a provider. If "invoice 1" and "invoice 2" both call
+ * `idempotencyKey("invoice")`, the provider ignores the second invoice, and the execution still succeeds.
+ *
+ * An activity may also derive a key to look a request up, so only the pattern of a loop stops the execution: the names
+ * of the activities differ in nothing but digits, and no step has the key's name. Any other reuse is logged.
+ *
+ * Owner: the run. A replay skips finished activities, so each step's entry has the keys that its activity has derived.
+ *
+ * 1. An activity that has failed or was cancelled no longer counts, because another may repeat its request.
+ * 2. A key with the name of its own activity cannot come from a loop, and is neither checked nor stored.
+ */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
+import type { EventLoop } from "../replay/eventLoop.ts"
+import { type Address, type Entry, formatAddress, fromEventKey, toEventKey } from "../storage/layout.ts"
+import type { Call, Calls } from "./calls.ts"
+import type { FunctionContext } from "./functionContext.ts"
+import type { History } from "./history.ts"
+
+/** The part of a run that this check uses. */
+interface Run {
+  readonly address: Address
+  readonly history: History
+  readonly loop: EventLoop
+  readonly calls: Calls
+  readonly services: FunctionContext
+  readonly owner: { readonly isStrict: boolean }
+  refuseCall(call: Call, message: string): Effect.Effect<never>
+  failStrictly(message: string): Effect.Effect<never>
+}
+
+/** An activity that has derived a key. `call` is set until it has succeeded. */
+interface User {
+  readonly activity: string
+  readonly call?: Call
+}
+
+/** Maximum number of keys in the entry of one step. */
+const MAX_STORED_KEYS = 100
+
+const withoutDigits = (name: string): string => name.replace(/\d/g, "")
+
+const activityOf = ({ wait }: Call): string => String(fromEventKey(wait.key)[1])
+
+/** Returns the name of an activity, and those of the activities around it. */
+const listOwnNames = (call: Call | undefined): ReadonlyArray<string> =>
+  call === undefined ? [] : [activityOf(call), ...listOwnNames(call.caller)]
+
+const ADVICE = "Put the loop's counter in the key's name. To use one key twice, derive it once in the function, and " +
+  "pass it to both activities"
+
+export class ProviderKeys {
+  readonly #run: Run
+  /** The users of each key, by their names without digits. */
+  readonly #users = new Map<string, Map<string, User>>()
+  readonly #derivedInFunction = new Set<string>()
+  readonly #logged = new Set<string>()
+
+  constructor(run: Run) {
+    this.#run = run
+  }
+
+  addStep(activity: string, { providerKeys, value }: Entry): void {
+    if (providerKeys === undefined || !Predicate.isTagged(value, "Success")) return
+    for (const key of providerKeys) this.#usersOf(key).set(withoutDigits(activity), { activity })
+  }
+
+  /** Logs if the function derives a key again. That is never refused, because a replay repeats it. */
+  checkInFunction(name: string, key: string): Effect.Effect<void> {
+    const isRepeated = this.#derivedInFunction.has(key)
+    this.#derivedInFunction.add(key)
+    const problem = `the function derives the idempotency key ${formatElement(name)} again`
+    return isRepeated ? this.#logOnce(key, problem, (text) => this.#run.services.warn(text)) : Effect.void
+  }
+
+  /** Checks a key that the activity `call` derives from `name`. */
+  checkInActivity(call: Call, name: string, key: string, isCompensating: boolean): Effect.Effect<void> {
+    const run = this.#run
+    const ownNames = listOwnNames(call)
+    if (ownNames.includes(fitToKey(name) as string)) return Effect.void
+    const activity = ownNames[0]!
+    const users = this.#usersOf(key)
+    const isOther = (user: User | undefined): user is User =>
+      user !== undefined && !ownNames.includes(user.activity) && (!user.call || run.calls.open.has(user.call))
+    const describe = (earlier: string) =>
+      `the activity ${formatElement(activity)} derives the idempotency key ${formatElement(name)}, which the ` +
+      `activity ${formatElement(earlier)} has used`
+    const round = users.get(withoutDigits(activity))
+    const isNameOfStep = this.#isNameOfStep(name)
+    if (isOther(round) && !isNameOfStep && !isCompensating) {
+      const problem = `${describe(round.activity)}, so the provider would ignore its request. ${ADVICE}`
+      return run.owner.isStrict ? run.failStrictly(problem) : run.refuseCall(call, problem)
+    }
+    if (!isOther(round)) users.set(withoutDigits(activity), { activity, call })
+    call.providerKeys ??= []
+    if (call.providerKeys.length < MAX_STORED_KEYS && !call.providerKeys.includes(key)) call.providerKeys.push(key)
+    // A compensation derives the key of the request that it undoes, in order to look that request up.
+    const earlier = isCompensating
+      ? isOther(round) && !isNameOfStep ? round.activity : undefined
+      : [...users.values()].find(isOther)?.activity ?? (isNameOfStep ? name : undefined)
+    return earlier === undefined ? Effect.void : this.#logOnce(key, describe(earlier), logWarning)
+  }
+
+  #usersOf(key: string): Map<string, User> {
+    return getOrCreate(this.#users, key, () => new Map())
+  }
+
+  #isNameOfStep(name: string): boolean {
+    const { history, loop } = this.#run
+    const step = toEventKey(["step", name, 1])
+    return history.entries.has(step) || loop.isKnown(step) || loop.activityOf(step) !== undefined
+  }
+
+  #logOnce(key: string, problem: string, log: (text: string) => Effect.Effect<void>): Effect.Effect<void> {
+    if (this.#logged.has(key)) return Effect.void
+    this.#logged.add(key)
+    const effect = "That is right for a lookup, but the provider ignores a second request with this key"
+    return log(`${formatAddress(this.#run.address)}: ${problem}. ${effect}. ${ADVICE}`)
+  }
+}
