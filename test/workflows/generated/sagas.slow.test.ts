@@ -7,6 +7,7 @@ import { Array, Effect } from "effect"
 import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { HOUR } from "./sagas/journal.ts"
+import { generateWithMistake, MISTAKES } from "./sagas/mistakes.ts"
 import { format, GATE_SEEDS, generate, NEW_STEP, nodesOf, REUSED_NAME, type Saga } from "./sagas/program.ts"
 import { runSaga } from "./sagas/run.ts"
 
@@ -42,6 +43,11 @@ describe("generated sagas", () => {
   for (const seed of seeds(byTier({ quick: GATE_SEEDS, full: 300 }))) {
     it.live(`an ended saga owes nothing, through cancellations, crashes, bad deploys and an operator's retries (seed ${seed})`, () =>
       verify(generate(seed)))
+  }
+
+  for (const seed of seeds(MISTAKES.length * byTier({ quick: 4, full: 20 }))) {
+    it.live(`a saga with a mistake in its code stops before that does harm, and then ends as any other (seed ${seed})`, () =>
+      verify(generateWithMistake(seed)))
   }
 
   // Not `seeds`, because each of these costs as much as dozens of the others.

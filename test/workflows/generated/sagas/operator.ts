@@ -7,6 +7,7 @@ import { Admin, Tenant } from "effect-dgen"
 import { listViolated } from "./checkCalls.ts"
 import { decide, type Desk, namesIn } from "./decisions.ts"
 import { callsOf, has, historyOf, HOUR, isCall, isUnanswered, since } from "./journal.ts"
+import { isMistake, mistakeOf } from "./mistakes.ts"
 import type { RetryOptions } from "./probes.ts"
 import { NEW_STEP, nodesOf, REUSED_NAME } from "./program.ts"
 import { workflowOf } from "./workflows.ts"
@@ -134,7 +135,12 @@ export const handleProblem = Effect.fnUntraced(function*(desk: Desk, problem: Pr
   const isNew = !desk.skimmed.has(situation)
   desk.skimmed.add(situation)
   if (isNew && (yield* reactBlindly(desk, execution, subject.id))) return
-  if (description.includes("a compensation or a finalizer")) yield* handleCompensation(desk, execution, problem)
+  const isInFinalizer = description.includes("a compensation or a finalizer")
+  if (isMistake(error)) {
+    if (mistakeOf(desk.saga) === undefined) desk.violations.push(`${execution} is stopped for no reason: ${error}`)
+    else if (isInFinalizer) yield* decide(desk, "giveUp", execution)
+    else if (desk.saga.fault!.millis === Infinity) yield* commandsFor(desk, execution).interrupt
+  } else if (isInFinalizer) yield* handleCompensation(desk, execution, problem)
   else if (error?.includes("is called again")) {
     const { fault } = desk.saga
     if (fault?.labels !== REUSED_NAME) desk.violations.push(`${execution} is stopped for no reason: ${error}`)

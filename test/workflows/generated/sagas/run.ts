@@ -4,8 +4,10 @@ import { Admin, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
 import { type End, findViolations } from "./check.ts"
+import { probeMistakes } from "./checkMistakes.ts"
 import { type Desk, hasEnded, probeDecisions } from "./decisions.ts"
 import { HOUR, isCall, type Journal } from "./journal.ts"
+import { Line } from "./mistakes.ts"
 import { cancelFirst, handleProblem } from "./operator.ts"
 import { findHiddenFailure, probeRetries, probeRetryAll } from "./probes.ts"
 import { SagaTenant, skip, startWorkers } from "./processes.ts"
@@ -23,7 +25,9 @@ const MAX_JUMP_MILLIS = HOUR
 /** More than any saga needs with its faults, and with the backoff that follows them. */
 const MAX_PATROLS = 1_000
 
-const readEnds = Stream.runCollect(Admin.workflows.listAll()).pipe(
+const readEnds = Admin.workflows.listAll().pipe(
+  Stream.filter(({ workflow }) => workflow !== Line._tag),
+  Stream.runCollect,
   Effect.flatMap(Effect.forEach(Effect.fnUntraced(function*({ id, idempotencyKey, status }) {
     const polled = status === "succeeded"
       ? Option.getOrUndefined(yield* workflowOf(idempotencyKey!).poll(id))
@@ -117,6 +121,7 @@ const runOrders = Effect.fnUntraced(function*(saga: Saga, logs: ReadonlyArray<st
     ...findViolations(saga, { ...desk, counters: yield* readCounters(saga, ends), ends, logs, problems }),
     ...(yield* Effect.forEach(failed, (end) => probeRetries(saga, journal, end))).flat(),
     ...yield* probeRetryAll(journal, failed.filter(({ execution }) => workflowOf(execution) === Order)),
+    ...yield* probeMistakes(saga, journal, ends),
     ...(yield* Stream.runCollect(Admin.tenants.check())).map((finding) => JSON.stringify(finding))
   ]
   return { ...result, violations: Array.dedupe(violations) }

@@ -3,6 +3,7 @@ import { Context, Effect, Fiber, Layer, Schedule, Schema, type Scope } from "eff
 import { DgenWorkflow, Jobs, Transaction } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { type Action, type Call, type Journal, MINUTE, type Report } from "./journal.ts"
+import { Line, mistakeOf, runLine, withMistake } from "./mistakes.ts"
 import {
   BAD_RESULT,
   type Booking,
@@ -210,18 +211,23 @@ const newStep = (execution: string) =>
     isFaulty(NEW_STEP) ? Activity.make({ name: "audit", execute: report({ kind: "changed", execution }) }) : Effect.void
   )
 
-export const workersOf = ({ hasFinalizer, root, suspendsOnFailure }: Saga) => {
+export const workersOf = (saga: Saga) => {
+  const { hasFinalizer, root, suspendsOnFailure } = saga
   const order = Effect.fnUntraced(function*({ name }: { readonly name: string }) {
     if (hasFinalizer) {
       yield* Workflow.addFinalizer(() => plainUndo(name, FINALIZER))
       yield* report({ kind: "finalizer", execution: name, name: FINALIZER })
     }
-    const names = yield* Effect.andThen(newStep(name), interpret(name, root))
+    const names = yield* withMistake(saga, yield* World, name, Effect.andThen(newStep(name), interpret(name, root)))
     return (yield* World).isFaulty(BAD_RESULT) ? [""] : names
   })
   const child = ({ name }: { readonly name: string }) => {
     const group = nodesOf(root).find((node) => name.endsWith(`/${node.name}`)) as Group
     return Effect.andThen(newStep(name), interpret(name, { ...group, kind: "sequence" }))
   }
-  return Layer.merge(Order.annotate(Workflow.SuspendOnFailure, suspendsOnFailure).toLayer(order), Child.toLayer(child))
+  return Layer.mergeAll(
+    Order.annotate(Workflow.SuspendOnFailure, suspendsOnFailure).toLayer(order),
+    Child.toLayer(child),
+    mistakeOf(saga) === undefined ? Layer.empty : Line.toLayer((line) => World.use((world) => runLine(world, line)))
+  )
 }
