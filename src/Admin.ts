@@ -564,7 +564,8 @@ export const jobs: KeyAdmin<Tuple.Element> & {
    * - Pauses and limits still apply. `get` says what the job waits for.
    *
    * Fails with `InvalidOption` if the job is in another state than expected, is a running durable action, or has failed with a
-   * parent that is still dead. `requeueAll` leaves out the jobs with such a parent.
+   * parent that is still dead. `requeueAll` leaves out the jobs with such a parent. It also fails for a job that has been dead
+   * for over 30 days, unless `force` is set.
    */
   readonly requeue: (
     type: Tuple.Element,
@@ -575,10 +576,13 @@ export const jobs: KeyAdmin<Tuple.Element> & {
   /**
    * Requeues all dead jobs of a type, or all finished jobs with `state: "finished"`, and returns their number. Runs its
    * own transactions. With `prefix`, it requeues only the jobs whose id begins with those elements.
+   *
+   * It skips the cancelled jobs. Without `force`, it also skips the jobs that have been dead for over 30 days, and logs
+   * their number as a warning.
    */
   readonly requeueAll: (
     type: Tuple.Element,
-    options?: JobAdmin.BulkJobOptions
+    options?: JobAdmin.BulkJobOptions & Pick<JobAdmin.RequeueJobOptions, "force">
   ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 
   /**

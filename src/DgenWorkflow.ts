@@ -91,7 +91,7 @@ export type { CompleteResult, ExecutionEnd, StartResult } from "./internal/workf
 export interface LayerOptions {
   /**
    * How long a finished execution is kept. Until then, executing it again returns its result. Afterwards, its id starts
-   * a new execution. Defaults to 30 days, as long as a dead job is kept.
+   * a new execution. Defaults to 30 days, after which a dead job is requeued only by force.
    *
    * - If the processes that register a workflow disagree, the shortest retention applies.
    * - Once no process registers the workflow, other processes remove its executions after that time.

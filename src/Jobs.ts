@@ -31,6 +31,7 @@ import { dieOnMistake } from "./internal/base/diagnostics/mistakes.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { type Continuation, type JobEnd, jobEndSchema } from "./internal/jobs/definition/continuation.ts"
 import type {
+  DeadTooLong,
   Halt,
   InvalidOption,
   JobExists,
@@ -74,6 +75,7 @@ export type { Page } from "./internal/base/encoding/page.ts"
 export type { Continuation, JobEnd } from "./internal/jobs/definition/continuation.ts"
 export {
   Cancelled,
+  DeadTooLong,
   Halt,
   InvalidData,
   JobExists,
@@ -91,7 +93,7 @@ export type { NewJob } from "./internal/jobs/operations/addAll.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { Parent, ParentInput, ParentResult, ParentType } from "./internal/jobs/operations/dependencies.ts"
 export type { Counts, ListedJob, ListOptions } from "./internal/jobs/operations/list.ts"
-export type { AddOptions, AddResult } from "./internal/jobs/operations/operations.ts"
+export type { AddOptions, AddResult, RequeueOptions } from "./internal/jobs/operations/operations.ts"
 export type { Job } from "./internal/jobs/storage/job.ts"
 export type { LimitChanges, StoredLimits } from "./internal/jobs/storage/limits.ts"
 export type { Subscription } from "./internal/jobs/subscriptions/subscriptions.ts"
@@ -155,8 +157,8 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   readonly maxLostRuns?: number | undefined
   /**
    * How long finished and dead jobs stay in the store. A single duration applies to finished jobs only. The defaults
-   * are 7 days for finished jobs and 30 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
-   * removes a finished job as it finishes.
+   * are 7 days for finished jobs and `Infinity` for dead jobs, which retains them until they are removed. 0 removes a
+   * finished job as it finishes. A cancelled job has the retention of finished jobs.
    *
    * Expired jobs are removed only while some process looks after them:
    *
@@ -336,6 +338,8 @@ export interface JobType<in out A> {
    *   `scheduledAt`. Without `data`, it does so when it finishes or its last attempt fails.
    *
    * New data starts again at attempt 1. The job keeps its continuation, unless `onEnd` replaces it.
+   *
+   * Without `data`, it fails with `DeadTooLong` for a job that has been dead for over 30 days. Use `requeue` with `force`.
    */
   resubmit(
     id: Tuple.Element,
@@ -344,7 +348,7 @@ export interface JobType<in out A> {
       readonly data?: A | undefined
       readonly onEnd?: Continuation<JobEnd<A>> | undefined
     }
-  ): Effect.Effect<JobState, JobNotFound | JobTooLarge, Transaction>
+  ): Effect.Effect<JobState, JobNotFound | JobTooLarge | DeadTooLong, Transaction>
 
   /**
    * Changes the priority or the concurrency key of a pending job. An omitted field is unchanged, and `concurrencyKey:
@@ -534,9 +538,14 @@ export interface JobType<in out A> {
 
   /**
    * Returns a dead job to pending, due immediately, and resets its attempts to 0. Returns `false` and changes nothing
-   * if the job is not dead, or has failed with a parent that is still dead.
+   * if the job is not dead, or has failed with a parent that is still dead. It also revives a cancelled job.
+   *
+   * Fails with `DeadTooLong` if the job has been dead for over 30 days, unless `force` is set.
    */
-  requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound, Transaction>
+  requeue(
+    id: Tuple.Element,
+    options?: Operations.RequeueOptions
+  ): Effect.Effect<boolean, JobNotFound | DeadTooLong, Transaction>
 
   // --- operations that run their own transactions ---
 
@@ -551,8 +560,13 @@ export interface JobType<in out A> {
    * Requeues all dead jobs that match `prefix` and `where`, resets their attempts to 0 and returns their number. With `state:
    * "finished"` it requeues finished jobs instead. Like `removeAll`, it runs a series of bounded transactions.
    * A job that has failed with its parent stays dead, and is not counted, if that parent stays dead.
+   *
+   * It skips the cancelled jobs. Without `force`, it also skips the jobs that have been dead for over 30 days, and logs
+   * their number as a warning.
    */
-  requeueAll(options?: Bulk.BulkOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
+  requeueAll(
+    options?: Bulk.BulkOptions<A> & Operations.RequeueOptions
+  ): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /**
    * Claims a job, waiting until one is due. Returns `Option.none()` if `timeout` passes first; by default it waits
@@ -780,7 +794,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
       ),
     parents: (id) => dieOnMistake(Dependencies.parents(model, id)),
     results: (id, parentType) => dieOnMistake(Dependencies.results(model, id, parentType)),
-    requeue: (id) => dieOnMistake(isolateById(model, id, Operations.requeue(model, id))),
+    requeue: (id, options) => dieOnMistake(isolateById(model, id, Operations.requeue(model, id, options))),
     removeAll: (options) => Bulk.removeAll(model, options),
     requeueAll: (options) => Bulk.requeueAll(model, options),
     accept: (options) => accept(model, options),

@@ -87,6 +87,13 @@ describe("a damaged job", () => {
 })
 
 describe("the removal of a damaged job", () => {
+  memoryTest("a dead one is no longer counted after the removal of all dead jobs", function*() {
+    yield* transact(work.fail(yield* start("a"), new Jobs.PermanentFailure({ cause: "broken" })))
+    yield* damageAndRemove("a")
+    assert.strictEqual(yield* work.removeAll({ state: "dead" }), 0)
+    assert.strictEqual((yield* transact(work.counts)).dead, 0)
+  })
+
   memoryTest("its dependents learn of it", function*() {
     yield* transact(Effect.all([work.add("parent", ""), work.add("child", "", { dependsOn, onParentFailure: "run" })]))
     yield* damageAndRemove("parent")

@@ -461,9 +461,9 @@ jobsSuite("lifecycle", ({ live, timed }) => {
 
   const DAY = 24 * 3_600_000
   const retentions = [
-    [undefined, 7 * DAY, 30 * DAY],
+    [undefined, 7 * DAY, Infinity],
     [{ dead: "1 hour" }, 7 * DAY, DAY / 24],
-    ["1 day", DAY, 30 * DAY],
+    ["1 day", DAY, Infinity],
     [{ finished: "2 hours", dead: "1 day" }, DAY / 12, DAY]
   ] as const
   for (const [retention, finishedMillis, deadMillis] of retentions) {
@@ -479,7 +479,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
           yield* transact(Once.fail(yield* accepted(Once), "no"))
         }))
         const ends = [["a", finishedMillis], ["b", deadMillis]] as const
-        for (const [id, millis] of ends.toSorted(([, x], [, y]) => x - y)) {
+        for (const [id, millis] of ends.filter(([, millis]) => millis < Infinity).toSorted(([, x], [, y]) => x - y)) {
           // A process that starts a minute early removes nothing. The next process removes the job.
           yield* TestClock.setTime(start + millis - 60_000)
           yield* inOtherProcess(Effect.andThen(acceptNow(Once), idle))
@@ -492,7 +492,8 @@ jobsSuite("lifecycle", ({ live, timed }) => {
             yield* Effect.repeat(Effect.andThen(pass("1 second"), isThere), { until: (there) => !there })
           }))
         }
-        assert.deepInclude(yield* transact(Once.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
+        const dead = deadMillis === Infinity ? 1 : 0
+        assert.deepInclude(yield* transact(Once.counts), { pending: 0, running: 0, finished: 0, dead })
       })
     )
   }

@@ -223,7 +223,7 @@ export const Parts = Jobs.make("parts", { data: Schema.Null })
 /** One more than the transaction that ends their parent resolves. */
 export const DEPENDENTS = Array.from({ length: 101 }, (_, id) => id)
 
-const Sweeps = Jobs.make("sweeps", { data: Schema.Null })
+const Sweeps = Jobs.make("sweeps", { data: Schema.Null, retention: { dead: "30 days" } })
 
 const Backups = Jobs.make("backups", { data: Schema.Null })
 

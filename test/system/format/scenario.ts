@@ -170,6 +170,9 @@ const otherServers = Effect.gen(function*() {
 
 const data = Schema.String
 
+/** A type stores the retention of its dead jobs only if it has one. */
+const retention = { dead: "30 days" } as const
+
 export const Emails = Jobs.make("emails", { data, maxAttempts: 2, retry: Schedule.spaced("1 hour") })
 
 export const Reports = Jobs.make(["reports", 1], { data, maxAttempts: 1, maxRunningPerConcurrencyKey: 1 })
@@ -178,11 +181,12 @@ const rate = { limit: 2, window: "1 hour" } as const
 
 const Prompts = Jobs.make("prompts", {
   data: Schema.Redacted(data),
+  retention,
   rateLimit: { ...rate, limit: 10 },
   rateLimitPerConcurrencyKey: rate
 })
 
-const Exports = Jobs.make("exports", { data, leaseTimeout: "1 hour" })
+const Exports = Jobs.make("exports", { data, retention, leaseTimeout: "1 hour" })
 
 export const accept = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
 

@@ -1,8 +1,9 @@
 /** The CLI selects one customer's jobs, and says when the tenant's pause keeps them from running. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Layer, Logger, Schema } from "effect"
+import { Clock, Duration, Effect, Layer, Logger, Schema } from "effect"
 import { DgenServer, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
+import { setClock } from "../../support/setClock.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { Deliveries, failDeliveries } from "../dashboard/ticket.ts"
 import { run } from "./run.ts"
@@ -50,6 +51,27 @@ it.live("the CLI cancels a job, shows it as cancelled, and does not requeue it w
     assert.match(yield* cli("jobs types"), /DEAD +CANCELLED.*\n"copies" +0 +0 +1 +0 +0 +1 /)
     assert.include(yield* cli("jobs requeue-all copies"), "Requeued 0 jobs.")
   }).pipe(Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])]))
+})
+
+it.live("the CLI says how many jobs have been dead for over 30 days, and requeues them only with --force", () => {
+  const filename = path.join(temporaryFolder(), "old.db")
+  const notes: Array<string> = []
+  const cli = (command: string) =>
+    run([...command.split(" "), "--tenant", "app", "--store", `sqlite:${filename}`], {
+      write: (text) => notes.push(text)
+    })
+  const inStore = Effect.provide(Layer.fresh(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))))
+  return Effect.gen(function*() {
+    const { offsetClock, set } = yield* Clock.clockWith((clock) => Effect.succeed(setClock(clock)))
+    set.aheadMillis = -Duration.toMillis("31 days")
+    yield* Effect.provideService(inStore(failDeliveries("old", 2, 503)), Clock.Clock, offsetClock)
+    yield* inStore(failDeliveries("new", 1, 503))
+    assert.include(String(yield* Effect.flip(cli(`jobs requeue deliveries ["old","hook",1]`))), "--force")
+    assert.include(yield* cli("jobs requeue-all deliveries"), "Requeued 1 job. Skipped 2 jobs that have been dead")
+    assert.match(notes.join(), /This requeues 1 job\. .* It skips 2 jobs that have been dead for over 30 days/)
+    assert.include(yield* cli(`jobs requeue deliveries ["old","hook",1] --force`), "Requeued the job")
+    assert.strictEqual(yield* cli("jobs requeue-all deliveries --force"), "Requeued 1 job.\n")
+  }).pipe(Effect.provide(Logger.layer([])))
 })
 
 class Order extends DgenServer.Service<Order>()("Order", {

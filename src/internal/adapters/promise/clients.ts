@@ -141,7 +141,7 @@ export const makeJobsClient = (bridge: Bridge, type: any): JobsClient<any> => {
   // Each number is the position of a member's options. The Effect versions of these members take none, so any option
   // other than `signal` is rejected here.
   const reads = { getData: 1, getState: 1, counts: 0, getLimits: 1, isPaused: 0 }
-  const writes = { cancel: 1, remove: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
+  const writes = { cancel: 1, remove: 1, setLimits: 1, pause: 0, resume: 0 }
   return {
     work: makeWork(bridge, type),
     ...convert({ ...reads, ...writes }, (invoke, options): Promise<any> => {
@@ -149,7 +149,7 @@ export const makeJobsClient = (bridge: Bridge, type: any): JobsClient<any> => {
       return run(Effect.andThen(checked, transact(invoke)), options)
     }),
     ...convert(
-      { list: 0, add: 2, addAll: 1, resubmit: 1 },
+      { list: 0, add: 2, addAll: 1, resubmit: 1, requeue: 1 },
       (invoke, options): Promise<any> => run(transact(invoke), options)
     ),
     ...convert(

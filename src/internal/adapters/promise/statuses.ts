@@ -9,7 +9,7 @@ import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
-import { InvalidData, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
+import { DeadTooLong, InvalidData, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
 import { type Protocol, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import { TenantNotFound } from "../../store/tenant/tenantMap.ts"
 import { declaredErrors, findStatus } from "../proxy/definition/errors.ts"
@@ -23,6 +23,7 @@ const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, numb
   [NameNotFound, 404],
   [TenantNotFound, 404],
   [JobExists, 409],
+  [DeadTooLong, 409],
   [JobTooLarge, 413],
   // An interrupted execution is gone, like a killed server. `libraryStatus` has 503 for a disposed runtime.
   [Interrupted, 410]

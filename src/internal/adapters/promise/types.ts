@@ -122,7 +122,7 @@ export interface Worker extends AsyncDisposable {
  */
 export type JobsClient<A> =
   & {
-    readonly [K in "remove" | "requeue" | "getData" | "getState" | "counts" | "awaitEnd" | "changes"]: Method<
+    readonly [K in "remove" | "getData" | "getState" | "counts" | "awaitEnd" | "changes"]: Method<
       JobType<A>[K]
     >
   }
@@ -160,6 +160,7 @@ export type JobsClient<A> =
     readonly add: WithOptions<JobType<A>["add"], [id: Tuple.Element, data: A]>
     readonly addAll: WithOptions<JobType<A>["addAll"], [jobs: Iterable<NewJob<A>>]>
     readonly resubmit: WithOptions<JobType<A>["resubmit"], [id: Tuple.Element]>
+    readonly requeue: WithOptions<JobType<A>["requeue"], [id: Tuple.Element]>
     readonly list: WithOptions<JobType<A>["list"], []>
     readonly requeueAll: WithOptions<JobType<A>["requeueAll"], []>
     readonly removeAll: WithOptions<JobType<A>["removeAll"], []>

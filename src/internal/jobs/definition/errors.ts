@@ -111,6 +111,22 @@ export class Cancelled extends Schema.TaggedError<Cancelled>("effect-dgen/Jobs/C
 }
 
 /**
+ * The job has been dead for over 30 days, and its requeue was not forced. Nothing was written. By then, a provider has
+ * forgotten the job's idempotency key, and a workflow's execution that the job has started may have been removed.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class DeadTooLong
+  extends Schema.TaggedError<DeadTooLong>("effect-dgen/Jobs/DeadTooLong")("DeadTooLong", jobFields)
+{
+  override get message(): string {
+    return `${formatJob(this)} has been dead for over 30 days, so running it could repeat a payment or a workflow. ` +
+      "Nothing was changed. Check that its work was not done, and then call requeue with { force: true }"
+  }
+}
+
+/**
  * The data does not match the schema of the job type. Nothing was written.
  *
  * @since 0.1.0

@@ -301,9 +301,8 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
     payload: { schema },
     // Long enough to inspect recent work, while still bounding the size of the store.
     retentionMillis: finished ?? Duration.toMillis("7 days"),
-    // Dead jobs need an operator's decision, which can take weeks.
-    // Executions are kept as long, so that a requeued job finds the one through which it has paid.
-    deadRetentionMillis: dead ?? Duration.toMillis("30 days"),
+    // A dead job may be the only record of work that was never done, so it stays until someone decides about it.
+    deadRetentionMillis: dead ?? Infinity,
     hasExplicitRetention: retention !== undefined,
     onEnded: undefined
   }

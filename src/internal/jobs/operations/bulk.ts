@@ -15,6 +15,7 @@
  * relatives onto that stack.
  */
 import * as Effect from "effect/Effect"
+import * as Struct from "effect/Struct"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { catchIfPromise } from "../../base/diagnostics/unresolved.ts"
@@ -22,12 +23,14 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { Ended, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import {
   applyRules,
+  elementToMapKey,
   genericJobScope,
   getJobKeys,
   invalidOption,
@@ -36,15 +39,17 @@ import {
   sameElement,
   withJobScope
 } from "../definition/model.ts"
+import { formatJobs } from "../definition/typeNames.ts"
 import { BatchBudget, MAX_BATCH_BYTES } from "../storage/batchLimits.ts"
 import { hasEndedCancelled } from "../storage/cancelHints.ts"
-import { prefetchData, tryLoad } from "../storage/indexes.ts"
+import { clearOrphan, prefetchData, tryLoad } from "../storage/indexes.ts"
 import { lookAheadOfJobs } from "../storage/lookAheadOfJobs.ts"
 import { Dependents, hasEnded, type ParentRef, readParents } from "../storage/parents.ts"
 import { removeJob } from "../storage/removal.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
 import { prefetchSchedules } from "../storage/scheduleRow.ts"
 import { requeue } from "../storage/stateMachine.ts"
+import { isDeadTooLong } from "./lateRequeues.ts"
 import {
   cursorAfter,
   lastCursor,
@@ -56,6 +61,7 @@ import {
   type StoredJob,
   toListedJob
 } from "./list.ts"
+import { REQUEUE_RULES, type RequeueOptions } from "./operations.ts"
 
 /** Maximum number of jobs that one pass scans. */
 const MAX_JOBS_PER_PASS = 200
@@ -83,6 +89,8 @@ interface Selection extends BulkOptions<any> {
   /** Called after each pass with the number of jobs changed so far. */
   readonly onProgress?: ((count: number) => void) | undefined
 }
+
+const SELECTION_OPTIONS = ["state", "prefix", "where", "onProgress"]
 
 /** Changes one job. A result of `false` means that the job was left unchanged. */
 export type ChangeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
@@ -260,6 +268,8 @@ const runPass = Effect.fnUntraced(function*(
     return stopAt(progress.cursor)
   }
   const page = yield* readPage(model, { state, prefix, cursor: progress.cursor, upTo, limit: MAX_JOBS_PER_PASS })
+  // Dead jobs have no retention by default, so no cleaner would find these entries, and they would be counted forever.
+  if (state === "dead") { for (const entry of page.orphans) yield* clearOrphan(jobScope, entry, state) }
   const ids = page.rows.map(({ id }) => id)
   if (operation.prefetch !== undefined) yield* operation.prefetch(jobScope, ids)
   lookAheadOfJobs(
@@ -289,7 +299,7 @@ const applyToAll = Effect.fnUntraced(function*(
   change: Pick<Operation, "apply" | "prefetch" | "readRelatives" | "followsUnselected">
 ) {
   const tenant = yield* CurrentTenant
-  const invalid = validateFilterOptions(input, ["state", "prefix", "where", "onProgress"])
+  const invalid = validateFilterOptions(input, SELECTION_OPTIONS)
   if (invalid !== undefined) return yield* invalidOption(model, invalid.option, invalid.problem)
   if ("where" in input && typeof input.where !== "function") {
     return yield* invalidOption(model, "where", "must be a function, or be omitted")
@@ -327,11 +337,38 @@ export const removeAll = (model: JobTypeModel, options: Selection = {}) =>
     followsUnselected: true
   })
 
-/** Requeues all matching jobs and returns their number. The default `state` is `"dead"`. */
-export const requeueAll = (model: JobTypeModel, options: Selection = {}, requeueJob: ChangeJob = requeue) =>
-  applyToAll(model, options, ["dead"], ["dead", "finished"], {
-    apply: (jobScope, id, row) => hasEndedCancelled(row) ? Effect.succeed(false) : requeueJob(jobScope, id, row),
+/**
+ * Requeues all matching jobs and returns their number. The default `state` is `"dead"`. It skips the cancelled jobs, and
+ * without `force` those that have been dead too long, whose number it logs.
+ */
+export const requeueAll = Effect.fnUntraced(function*(
+  model: JobTypeModel,
+  input: Selection & RequeueOptions = {},
+  requeueJob: ChangeJob = requeue
+) {
+  const invalid = validateFilterOptions(input, [...SELECTION_OPTIONS, "force"])
+  if (invalid !== undefined) return yield* invalidOption(model, invalid.option, invalid.problem)
+  const { force } = yield* applyRules(model, REQUEUE_RULES, input)
+  // A job can be visited twice: by the scan, and as a parent.
+  const skipped = new Set<string>()
+  const count = yield* applyToAll(model, Struct.omit(input, ["force"]), ["dead"], ["dead", "finished"], {
+    apply: (jobScope, id, row) => {
+      if (hasEndedCancelled(row)) return Effect.succeed(false)
+      if (force || !isDeadTooLong(jobScope, row)) return requeueJob(jobScope, id, row)
+      jobScope.tx.onCommit.push(() => skipped.add(elementToMapKey(id)))
+      return Effect.succeed(false)
+    },
     prefetch: prefetchSchedules,
     readRelatives: readUnfinishedParents,
     followsUnselected: false
   })
+  if (skipped.size > 0) {
+    yield* logWarning(
+      `${
+        formatJobs(model.type)
+      }: requeueAll has skipped ${skipped.size} that had been dead for over 30 days, because ` +
+        "such a job could repeat a payment or a workflow. Check that their work was not done, and then pass { force: true }"
+    )
+  }
+  return count
+})

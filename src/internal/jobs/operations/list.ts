@@ -328,7 +328,10 @@ export interface StoredJob {
   readonly data: Uint8Array
 }
 
-/** Reads a page of undecoded jobs. `scanned` is the number of entries read, including those that did not match. */
+/**
+ * Reads a page of undecoded jobs. `scanned` is the number of entries read, including those that did not match.
+ * `orphans` are the entries of a state's index whose job is missing or has another entry.
+ */
 export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input?: ScanOptions) {
   const { keys, model, tx } = jobScope
   const options = { ...input, ...yield* applyRules(model, JOB_LIST_RULES, input) }
@@ -339,25 +342,29 @@ export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input
     : yield* readPrefixEntries(jobScope, prefix, options, limit)
   yield* prefetchData(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]), MAX_PAGE_BYTES)
   const rows: Array<StoredJob> = []
+  const orphans: Array<Uint8Array> = []
   let bytes = 0
   let index = 0
   for (; index < entries.length && bytes < MAX_PAGE_BYTES; index++) {
     const { id, key } = entries[index]!
     if (id === undefined) continue
-    const row = yield* JobRows.of(keys).get(tx, [id], "snapshot")
-    if (row === undefined) continue
+    const stored = yield* JobRows.of(keys).read(tx, [id], "snapshot")
+    if (stored?.damage !== undefined) continue
+    const row = stored?.value
     // A damaged row can leave stale entries behind.
-    if (state !== undefined && prefix === undefined) {
-      const isCurrent = state === "running" ? row.state === state : isCurrentIndexKey(keys, id, row, key)
-      if (!isCurrent) continue
+    const isFromIndex = state !== undefined && state !== "running" && prefix === undefined
+    if (isFromIndex && !isCurrentIndexKey(keys, id, row, key)) {
+      orphans.push(key)
+      continue
     }
+    if (row === undefined || (state !== undefined && row.state !== state)) continue
     const { data } = yield* readData(tx, keys, id, row)
     bytes += data.length
     rows.push({ key, id, row, data })
   }
   const last = hasMore || index < entries.length ? entries[index - 1] : undefined
   const cursor = last && (reverse ? Cursor.encode(last.key, keys.prefix) : cursorAfter(jobScope, last.key))
-  return { rows, scanned: index, cursor }
+  return { rows, orphans, scanned: index, cursor }
 }))
 
 /** Removes up to `limit` dead jobs (1,000 by default), oldest first, in one transaction. Returns their number. */

@@ -46,6 +46,7 @@ import {
   type JobScope,
   type JobTypeModel,
   MAX_TIME_MILLIS,
+  parseOptions,
   PRIORITY,
   requireOptions,
   sameConcurrencyKey,
@@ -72,6 +73,7 @@ import * as StateMachine from "../storage/stateMachine.ts"
 import { expectWorker } from "../subscriptions/missingWorker.ts"
 import { refuseIfCounted } from "./countedTypes.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
+import { refuseIfDeadTooLong } from "./lateRequeues.ts"
 
 /**
  * The options of `add`.
@@ -337,6 +339,8 @@ export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: T
   const data = yield* encodeOptional(jobScope, id, options.data)
   const onEnd = options.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, options.onEnd, data)
   const row = yield* Indexes.requireRow(jobScope, id)
+  // Without new data, this is a requeue: the job repeats its earlier work.
+  if (data === undefined) yield* refuseIfDeadTooLong(jobScope, id, row)
   expectWorker(jobScope.tx.keyspace, jobScope.model.type)
   return (yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data, onEnd })).state
 }))
@@ -355,10 +359,25 @@ export const move = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple
   return true
 }))
 
+/**
+ * The options of `requeue`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface RequeueOptions {
+  /** Also requeues a job that has been dead for over 30 days, whose work can happen twice. The default is `false`. */
+  readonly force?: boolean | undefined
+}
+
+export const REQUEUE_RULES = { force: Options.optional(Options.boolean, false) }
+
 /** Returns a dead job to pending and resets its attempts. Returns whether it has done so. */
-export const requeue = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element) {
+export const requeue = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element, input?: RequeueOptions) {
+  const { force } = yield* parseOptions(jobScope.model, REQUEUE_RULES, input)
   const row = yield* Indexes.requireRow(jobScope, id)
   if (row.state !== "dead") return false
+  if (!force) yield* refuseIfDeadTooLong(jobScope, id, row)
   return yield* StateMachine.requeue(jobScope, id, row)
 }))
 

@@ -14,6 +14,7 @@ import { JobNotFound } from "../../../jobs/definition/errors.ts"
 import { type State, STATES } from "../../../jobs/definition/layout.ts"
 import { checkId, genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
 import * as Bulk from "../../../jobs/operations/bulk.ts"
+import { isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import * as Operations from "../../../jobs/operations/operations.ts"
 import { hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
@@ -51,7 +52,7 @@ import {
   workflowOf
 } from "./jobTypes.ts"
 import { describeLeft, removeAllJobs } from "./removeAll.ts"
-import { warnOfAll, warnOfOne } from "./requeueWarning.ts"
+import { describeSkipped, warnOfAll, warnOfOne } from "./requeueWarning.ts"
 import { describeHeldJobs, type JobWait, readJobWait } from "./waits.ts"
 
 /**
@@ -189,7 +190,7 @@ const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove
  *
  * @stability unstable
  */
-export interface RequeueJobOptions {
+export interface RequeueJobOptions extends Operations.RequeueOptions {
   /** The state that the job must be in. Default: pending or dead. */
   readonly state?: State | undefined
 }
@@ -211,7 +212,7 @@ const requireState = (actual: State, named: State | undefined): Effect.Effect<vo
 /** Resubmits a job. A durable action that has ended is requeued through its outbox instead. */
 const requeueJob = onJob(Effect.fnUntraced(function*(
   jobScope: JobScope,
-  { id, state, type }: Job & { readonly state: State | undefined }
+  { force, id, state, type }: Job & RequeueJobOptions
 ) {
   const { model, tx } = jobScope
   const row = yield* tryLoad(jobScope, id)
@@ -229,7 +230,8 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
     return yield* Effect.as(requeueInOutbox(jobScope, id, row), "pending" as State)
   }
   if (row.state === "dead") {
-    if (yield* Operations.requeue(model, id)) return "pending"
+    if (!force && isDeadTooLong(jobScope, row)) return yield* Pagination.refusedByTarget("id", DEAD_TOO_LONG_PROBLEM)
+    if (yield* Operations.requeue(model, id, { force })) return "pending"
     return yield* Pagination.refusedByTarget(
       "id",
       "refers to a job whose parent is dead. Requeue or remove the parent first"
@@ -239,8 +241,14 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
   // of a workflow execution keeps its time, which only the workflow engine may choose.
   const isDelayed = row.state === "pending" && row.scheduledAt > tx.timeMillis && workflowOf(type) === undefined
   return yield* Operations.resubmit(model, id, isDelayed ? { scheduledAt: tx.timeMillis } : {})
-  // These errors cannot occur, because no data is passed.
-}, Effect.catchTag(["InvalidData", "JobTooLarge"], Effect.die)))
+  // These errors cannot occur, because no data is passed and the age of a dead job was checked.
+}, Effect.catchTag(["InvalidData", "JobTooLarge", "DeadTooLong"], Effect.die)))
+
+const DEAD_TOO_LONG_PROBLEM = "refers to a job that has been dead for over 30 days, and could repeat a payment or a " +
+  "workflow, so nothing was changed. Check that its work was not done, and then use `jobs requeue --force` or " +
+  "{ force: true }"
+
+const force = Input.flag("Also requeue what has been dead for over 30 days, whose work can happen twice")
 
 const nounOf = (type: Tuple.Element) => parseActionJobType(type) === undefined ? "job" : "durable action"
 
@@ -366,7 +374,7 @@ export const jobOperations = {
   requeue: Operation.mutation("jobs.requeue", {
     arguments: JOB,
     description: "Run a pending job now, or a dead job again. A running or finished job needs --state",
-    options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")) },
+    options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")), force },
     warn: warnOfJob,
     run: requeueJob,
     report: (_, { id }) => `Requeued the job ${printElement(id)}.`,
@@ -374,17 +382,22 @@ export const jobOperations = {
   }),
   requeueAll: Operation.mutation("jobs.requeueAll", {
     arguments: JOB_TYPE,
-    description: "Requeue the dead jobs of a type, or with --state its finished jobs",
-    options: BULK_OPTIONS,
+    description: "Requeue the dead jobs of a type, or with --state its finished jobs. Skips cancelled jobs",
+    options: { ...BULK_OPTIONS, force },
     ownsTransactions: true,
     warn: ({ type, ...options }) => withExistingType(type, (model) => warnOfAll(nounOf(type), [model], options)),
-    run: ({ type, ...options }) =>
+    run: ({ force, type, ...options }) =>
       Effect.andThen(
         runTransaction((tx) => requireJobType(tx, type)),
-        requeueAllJobs(type, toBulkOptions(options))
+        requeueAllJobs(type, { ...toBulkOptions(options), force })
       ),
     report: (count, { prefix }) => `Requeued ${plural(count, "job")}${describePrefix(prefix)}.`,
-    remark: ({ prefix, type }) => withAttempt((tx) => describeHeldJobs(genericJobScope(tx, type), prefix))
+    remark: ({ type, ...options }) =>
+      Effect.zipWith(
+        describeSkipped(makeAdminModel(type), options),
+        withAttempt((tx) => describeHeldJobs(genericJobScope(tx, type), options.prefix)),
+        (...sentences) => sentences.filter((sentence) => sentence !== undefined).join(" ") || undefined
+      )
   }),
   remove: Operation.mutation("jobs.remove", {
     arguments: JOB,

@@ -5,11 +5,14 @@
  * The age counts from when a job was added, because its first attempt may already have used the key.
  */
 import * as Effect from "effect/Effect"
+import * as Number from "effect/Number"
 import type * as Tuple from "../../../../Tuple.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { State } from "../../../jobs/definition/layout.ts"
 import type { JobTypeModel } from "../../../jobs/definition/model.ts"
+import { isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
+import { hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
@@ -29,27 +32,70 @@ export const warnOfOne = (noun: Noun, row: StoredJobRow, nowMillis: number): str
     ? `This requeues 1 ${noun}, which is ${formatDuration(nowMillis - row.addedAt)} old. ${RISK}`
     : undefined
 
-/** Reads at most one page of jobs, which the types share. Without a prefix, those are the ones that ended first. */
+interface Selection {
+  readonly prefix?: Tuple.Tuple | undefined
+  readonly state?: State | undefined
+  readonly force?: boolean | undefined
+}
+
+/**
+ * Reads a page of the selected jobs, and returns the ages of those that a requeue takes, and the number that it skips
+ * because they have been dead too long. Without a prefix, the page has the jobs that ended first.
+ */
+const readSample = Effect.fnUntraced(function*(model: JobTypeModel, selection: Selection, limit: number) {
+  const { force, prefix, state = "dead" } = selection
+  const tx = yield* CurrentAttempt
+  const page = yield* Listing.readPage(model, { state, prefix, limit })
+  const rows = page.rows.map(({ row }) => row)
+  const isSkipped = (row: StoredJobRow) => !force && isDeadTooLong({ model, tx }, row)
+  const candidates = rows.filter((row) => !hasEndedCancelled(row))
+  const hasReadAll = page.cursor === undefined
+  return {
+    ages: candidates.filter((row) => !isSkipped(row)).map(({ addedAt }) => tx.timeMillis - addedAt),
+    skipped: candidates.filter(isSkipped).length,
+    hasReadAll,
+    hasAllSkipped: hasReadAll || force === true || (prefix === undefined && !rows.every(isSkipped))
+  }
+})
+
+const formatSkipped = (count: number, isExact: boolean): string =>
+  `${atLeast(isExact)}${plural(count, "job")} that ${count === 1 ? "has" : "have"} been dead for over 30 days`
+
+/** Reads at most one page of jobs, which the types share. */
 export const warnOfAll = Effect.fnUntraced(function*(
   noun: Noun,
   models: ReadonlyArray<JobTypeModel>,
-  { prefix, state = "dead" }: { readonly prefix?: Tuple.Tuple | undefined; readonly state?: State | undefined }
+  selection: Selection
 ) {
+  const { prefix, state = "dead" } = selection
   // The requeue itself refuses the other states.
   if (!hasEnded(state)) return undefined
-  const { timeMillis } = yield* CurrentAttempt
   const limit = Math.ceil(Listing.PAGE_LIMIT / models.length)
-  const pages = yield* allReads(models.map((model) => Listing.readPage(model, { state, prefix, limit })))
-  const ages = pages.flatMap(({ rows }) => rows.map(({ row }) => timeMillis - row.addedAt))
-  const hasReadAll = pages.every(({ cursor }) => cursor === undefined)
+  const samples = yield* allReads(models.map((model) => readSample(model, selection, limit)))
+  const ages = samples.flatMap(({ ages }) => ages)
+  const hasReadAll = samples.every(({ hasReadAll }) => hasReadAll)
+  const skipped = Number.sumAll(samples.map(({ skipped }) => skipped))
+  const hasAllSkipped = samples.every(({ hasAllSkipped }) => hasAllSkipped)
+  const skips = skipped === 0 ? "" : ` It skips ${formatSkipped(skipped, hasAllSkipped)}.`
   if (ages.length === 0) {
+    const subject = prefix === undefined ? "type" : "prefix"
     return hasReadAll
-      ? `This requeues 0 ${noun}s.`
-      : `This prefix has too many ${noun}s to tell how many this requeues, or how old they are. ${RISK}`
+      ? `This requeues 0 ${noun}s.${skips}`
+      : `This ${subject} has too many ${noun}s to tell how many this requeues, or how old they are.${skips} ${RISK}`
   }
   const count = prefix === undefined
-    ? (yield* allReads(models.map((model) => Listing.countStates(model)))).reduce((sum, all) => sum + all[state], 0)
+    ? Number.sumAll((yield* allReads(models.map(Listing.counts))).map((counts) => counts[state])) - skipped
     : ages.length
   return `This requeues ${atLeast(hasReadAll || prefix === undefined)}${plural(count, noun)}. ` +
-    `The oldest is ${atLeast(hasReadAll)}${formatDuration(Math.max(...ages))} old. ${RISK}`
+    `The oldest is ${atLeast(hasReadAll)}${formatDuration(Math.max(...ages))} old.${skips} ${RISK}`
+})
+
+/** Says how many jobs a `requeueAll` has left dead because of their age. */
+export const describeSkipped = Effect.fnUntraced(function*(model: JobTypeModel, selection: Selection) {
+  if (selection.force || (selection.state ?? "dead") !== "dead") return undefined
+  const { hasAllSkipped, skipped } = yield* readSample(model, selection, Listing.PAGE_LIMIT)
+  if (skipped === 0) return undefined
+  return `Skipped ${
+    formatSkipped(skipped, hasAllSkipped)
+  }. If that work was not done, use \`jobs requeue-all --force\`.`
 })
