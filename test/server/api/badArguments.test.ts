@@ -280,10 +280,10 @@ storeSuite((name, backend) => {
         const operations: any = DgenQueue
         const invalid = [
           ...[null, 5, { cursor: 5 }, { cursor: "x" }, { limit: "5" }].map((o) => operations.peekDeadLetters(queue, o)),
-          ...["length", "deadLetterCount", "removeAllDeadLetters"].map((operation) => operations[operation](bare))
+          ...["length", "deadLetterCount"].map((operation) => operations[operation](bare))
         ]
-        for (const transaction of invalid) {
-          const error: any = yield* Effect.flip(Tenant.transact(transaction))
+        for (const operation of [...invalid.map(Tenant.transact), operations.removeAllDeadLetters(bare)]) {
+          const error: any = yield* Effect.flip(operation as Effect.Effect<unknown, unknown, Tenant.Tenant>)
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }
         for (const id of [undefined, 5, bare, "x"]) {

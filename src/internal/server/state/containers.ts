@@ -43,7 +43,8 @@ export const STRUCT: Container<Record<string, unknown>> = {
   partsOf: Object.values,
   withParts: (value, parts) => {
     const struct = emptyLike(value)
-    Object.keys(value).forEach((key, index) => setOwnProperty(struct, key, parts[index]))
+    const keys = Object.keys(value)
+    for (let index = 0; index < keys.length; index++) setOwnProperty(struct, keys[index]!, parts[index])
     return struct
   },
   mutators: "none"

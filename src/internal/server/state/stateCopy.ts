@@ -9,7 +9,7 @@
  */
 import { equalsBytes } from "../../../Tuple.ts"
 import { isHashMapPart } from "../../base/platform/effectInternals.ts"
-import { isBytes } from "../../base/platform/realms.ts"
+import { isBytes, isPlainObject } from "../../base/platform/realms.ts"
 import { type Container, containerOf, copyOther, emptyLike, STRUCT } from "./containers.ts"
 
 const isObject = (value: unknown): value is Record<string, unknown> => typeof value === "object" && value !== null
@@ -19,6 +19,15 @@ const copiedAs = (value: object): Container | undefined => isHashMapPart(value) 
 
 const areSame = (a: ReadonlyArray<unknown>, b: ReadonlyArray<unknown>): boolean =>
   a.length === b.length && a.every((part, index) => Object.is(part, b[index]))
+
+const hasSameFields = (copy: Record<string, unknown>, original: object): boolean => {
+  let count = 0
+  for (const key in copy) {
+    if (!Object.is(copy[key], original[key as never]) || !Object.hasOwn(original, key)) return false
+    count++
+  }
+  return count === Object.keys(original).length
+}
 
 /** Lets `console.log` show the fields in place of their getters. */
 const INSPECT = Symbol.for("nodejs.util.inspect.custom")
@@ -41,7 +50,8 @@ export class StateCopy {
   /** Whether a property was added to a part of the copy, in place. */
   get hasAddedProperties(): boolean {
     for (const [copy, original] of this.#originals) {
-      if (containerOf(copy) === STRUCT && Object.keys(copy).some((key) => !Object.hasOwn(original, key))) return true
+      if (containerOf(copy) !== STRUCT) continue
+      for (const key in copy) if (!Object.hasOwn(original, key) && Object.hasOwn(copy, key)) return true
     }
     return false
   }
@@ -90,8 +100,10 @@ export class StateCopy {
 
   #restore(value: unknown, restored: Map<unknown, unknown>): unknown {
     if (!isObject(value)) return value
-    if (restored.has(value)) return restored.get(value)
     const original = this.#originals.get(value) ?? value
+    // Most items of a long list are such copies, which need none of the work below.
+    if (original !== value && isPlainObject(value) && hasSameFields(value, original)) return original
+    if (restored.has(value)) return restored.get(value)
     const container = copiedAs(value)
     if (container === undefined) {
       return isBytes(value) && equalsBytes(value, original as Uint8Array) ? original : value
