@@ -149,6 +149,24 @@ describe("the dashboard in a browser", () => {
     })
   )
 
+  browserTest(
+    "an operator cancels a job, which is then shown as cancelled and not counted as dead",
+    Effect.gen(function*() {
+      yield* seedJobs()
+      const { consoleMessages, page } = yield* openPage()
+      yield* browse(async () => {
+        await page.getByRole("link", { name: "1 delayed" }).click()
+        await button(page, `Cancel job "waits"`).click()
+        await clickDialogButton(page, "Cancel job")
+        await page.getByText("1 cancelled").waitFor()
+        await page.getByRole("link", { name: "1 dead" }).click()
+        await page.getByRole("row", { name: /"waits".*cancelled/ }).waitFor()
+      })
+      assert.isTrue((yield* Letters.awaitEnd("waits")).isCancelled)
+      assert.deepStrictEqual(consoleMessages, [])
+    })
+  )
+
   browserTest.nightly(
     "the server list paginates 100,000 servers and finds a server by its tuid",
     Effect.gen(function*() {
