@@ -33,7 +33,8 @@ const Desk = DeskServer.behaviour({
     Count: () => Effect.map(Work.counts, ({ pending }) => DgenServer.reply(pending, null)),
     Add: (id) => Effect.as(Effect.orDie(Work.add(id, null)), DgenServer.reply(undefined, null)),
     Look: () => Effect.as(Work.counts, DgenServer.noReply(null)),
-    Queue: (id) => Effect.as(Effect.orDie(Work.add(id, null)), DgenServer.noReply(null))
+    Queue: (id, _, { attempt }) =>
+      Effect.as(Effect.orDie(Work.add(`${id}, attempt ${attempt}`, null)), DgenServer.noReply(null))
   }
 })
 
@@ -162,7 +163,9 @@ jobsSuite("counts", ({ live, timed }) => {
       const desk = yield* DeskServer.client(at)
       for (const id of ["a", "b", "c"]) yield* Effect.andThen(desk.cast("Look"), desk.cast("Queue", id))
       yield* Layer.build(DeskServer.layerHost(Desk, { consumeK: 6 }))
-      assert.strictEqual(yield* desk.call("Count"), 3)
+      assert.strictEqual(yield* desk.call("Count", undefined, { timeout: "1 minute" }), 3)
+      const { items } = yield* transact(Work.list())
+      assert.deepStrictEqual(items.map(({ id }) => id), ["a, attempt 1", "b, attempt 1", "c, attempt 1"])
     })
   )
 
