@@ -255,9 +255,9 @@ test("a dashboard that is shared with its router refuses the requests of the sec
 })
 
 test("Dashboard.layer refuses to be shared by two tenants", function*() {
-  const inTenant = (layer: AnyLayer, id: string) => Layer.provide(layer, Tenant.layer([id]))
   const shared = dashboardAt("/dgen")
-  const both = Layer.provide(inTenant(shared, "globex"), inTenant(shared, "acme"))
+  const inTenant = (id: string) => Layer.provide(shared, Tenant.layer([id]))
+  const both = Layer.provide(inTenant("globex"), inTenant("acme"))
   yield* assertRefused(Layer.build(Layer.provide(both, HttpRouter.layer)))
 })
 

@@ -150,6 +150,19 @@ test("a view of a proxy", QUOTATION_HIDDEN, function*() {
   return yield* Effect.exit(client["Wallet.last"]({ tuid: "ada" }))
 })
 
+test("the idempotencyKey of a proxy", QUOTATION_HIDDEN, function*() {
+  const { Wallet } = makeWallet()
+  const group: any = DgenProxy.toRpcGroup(Wallet, {
+    messages: ["Parse"],
+    idempotencyKey: ({ payload }: { readonly payload: Card }) => parse(payload),
+    tuid: { schema: Schema.String, toTuid: (name: string) => [name] },
+    authorization: "public"
+  } as never)
+  const handlers = yield* Layer.build(DgenProxyServer.layerRpcHandlers(Wallet))
+  const client: any = yield* Effect.provide(RpcTest.makeClient(group), handlers)
+  return yield* Effect.exit(client["Wallet.Parse"]({ tuid: "ada", payload: card }))
+})
+
 const Charges = Jobs.make("charges", { data: Card, maxAttempts: 1 })
 
 for (
@@ -173,6 +186,8 @@ for (
   const [place, payload, run] of [
     ["a workflow", card, parsing],
     ["an activity", card, (payload: Card) => Activity.make({ name: "parse", execute: parsing(payload) })],
+    ["a finalizer", card, (payload: Card) => Workflow.addFinalizer(() => parsing(payload))],
+    ["a forked branch", card, (payload: Card) => Effect.andThen(Effect.forkChild(parsing(payload)), Effect.sleep(100))],
     ["an activityTx", card, (payload: Card) => DgenWorkflow.activityTx({ name: "parse", execute: parsing(payload) })],
     ["an activity that has the result of another", otherCard, () =>
       Effect.flatMap(

@@ -15,6 +15,7 @@ import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
+import { hideQuotedSecrets } from "../../base/redaction/quotedSecrets.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { isIgnoredCause, logFinalFailure } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
@@ -89,7 +90,8 @@ export const needsReport = (run: Run, cause: Cause.Cause<unknown>): boolean =>
  */
 export const logForkFailures = (run: Run): Effect.Effect<void> => {
   const { causes } = run.services.forkFailures
-  const logs = Array.from(causes.values(), (cause) => {
+  const logs = Array.from(causes.values(), (original) => {
+    const cause = hideQuotedSecrets(original, run.valuesWithSecrets, "defects")
     if (!Cause.hasDies(cause)) {
       return logWarning(`${formatAddress(run.address)}: a forked branch has failed before it was joined`, cause)
     }

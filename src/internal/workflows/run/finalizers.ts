@@ -32,6 +32,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatThrownMessage, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { wrapFinalizers } from "../../base/platform/effectInternals.ts"
+import { hidingQuotedSecrets } from "../../base/redaction/quotedSecrets.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import { fitToKey } from "../definition/fitToKey.ts"
@@ -49,6 +50,7 @@ interface Run {
   readonly functionExit: Exit.Exit<unknown, unknown> | undefined
   readonly exit: unknown
   readonly now: number
+  readonly valuesWithSecrets: ReadonlyArray<unknown>
 }
 
 export interface Finalizer {
@@ -221,7 +223,10 @@ export class Finalizers {
       const place = `${kind} ${followed.length + 1}${activity === undefined ? "" : ` of the activity ${activity}`}`
       const finalizer: Finalizer = { place, isInActivity: activity !== undefined }
       followed.push(finalizer)
-      return (exit) => this.#close(finalizer, instance, Effect.suspend(() => close(exit)))
+      return (exit) => {
+        const closing = hidingQuotedSecrets(Effect.suspend(() => close(exit)), this.#run.valuesWithSecrets, "defects")
+        return this.#close(finalizer, instance, closing)
+      }
     })
     return followed
   }

@@ -12,6 +12,7 @@ import type * as Headers from "effect/http/Headers"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Tenant } from "../../../../Tenant.ts"
+import { hidingQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { noticeClosedConnections } from "../../../base/scheduling/connections.ts"
 import { makeServerKeys } from "../../../server/core/client/client.ts"
 import { InvalidOption } from "../../../server/definition/errors/errors.ts"
@@ -110,5 +111,8 @@ export const forward = (serving: Serving, exposure: Exposure, incoming: Incoming
       ? yield* client.call(tag, payload, { idempotencyKey: key, timeout, timeToLive })
       : yield* client.cast(tag, payload, { idempotencyKey: key, timeToLive })
   })
-  return Effect.catchCause(send, sanitizeFailure(exposure, incoming)) as Effect.Effect<unknown, unknown>
+  return Effect.catchCause(
+    hidingQuotedSecrets(send, incoming.payload, "defects"),
+    sanitizeFailure(exposure, incoming)
+  ) as Effect.Effect<unknown, unknown>
 }

@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import type * as Headers from "effect/http/Headers"
 import * as Predicate from "effect/Predicate"
 import type * as Scope from "effect/Scope"
+import { hideQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { Exposed } from "../definition/options.ts"
 import { admit } from "./admission.ts"
 import { requireAllowedOrigin } from "./origins.ts"
@@ -32,6 +33,7 @@ export const rpcMiddleware = <A, E, R>(
     if (!Cause.hasDies(cause)) return Effect.failCause(cause)
     const { server, tag } = exposure
     const address = Predicate.hasProperty(request.payload, "tuid") ? request.payload.tuid : undefined
-    return Effect.flatMap(sanitizeCause({ server, tag, address, key: undefined }, cause), Effect.fail)
+    const shown = hideQuotedSecrets(cause, request.payload, "defects")
+    return Effect.flatMap(sanitizeCause({ server, tag, address, key: undefined }, shown), Effect.fail)
   })
 }
