@@ -1,6 +1,7 @@
 /** Tests `JobBatcher.run` with an interruption between any two of its operations. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Scheduler } from "effect"
+import { constVoid } from "effect/Function"
 import type { Job } from "../../src/internal/jobs/storage/job.ts"
 import { JobBatcher } from "../../src/internal/jobs/worker/batchWorker.ts"
 import { idle } from "../support/idle.ts"
@@ -17,9 +18,9 @@ describe("interruption of a job in a batch", () => {
         const handler = (jobs: typeof last) => Effect.sync(() => void (last = jobs))
         const batches = new JobBatcher(handler, { maxJobs, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
         yield* interruptAtEveryStep(
-          batches.run(job("interrupted"), false),
+          batches.run(job("interrupted"), false, constVoid),
           Effect.fnUntraced(function*(operations) {
-            const next = yield* Effect.forkChild(batches.run(job("next"), false))
+            const next = yield* Effect.forkChild(batches.run(job("next"), false, constVoid))
             yield* idle
             assert.isDefined(next.pollUnsafe(), `the next job hangs after an interruption at operation ${operations}`)
             assert.deepStrictEqual(last, [job("next")])
@@ -39,8 +40,8 @@ describe("interruption of a job in a batch", () => {
       for (let operations = 1; operations < 20; operations++) {
         let left = operations
         const scheduler = Object.assign(new Scheduler.MixedScheduler(), { shouldYield: () => --left === 0 })
-        const first = Effect.runFork(batches.run(job("interrupted"), false), { scheduler })
-        const second = yield* Effect.forkChild(batches.run(job("next"), false), { startImmediately: true })
+        const first = Effect.runFork(batches.run(job("interrupted"), false, constVoid), { scheduler })
+        const second = yield* Effect.forkChild(batches.run(job("next"), false, constVoid), { startImmediately: true })
         yield* Fiber.interrupt(first)
         yield* idle
         assert.isDefined(second.pollUnsafe(), `interrupted at operation ${operations}`)
