@@ -118,7 +118,8 @@ class BodyGuard {
     return Effect.matchCauseEffect(Effect.setContext(body, context), {
       onFailure: (cause) => this.#end(Exit.failCause(cause)),
       onSuccess: (value) =>
-        tx.scheduler!.pending === 0
+        // Being parked counts as a task, but starts no fiber.
+        tx.scheduler!.pending === 0 || tx.scheduler!.isParked
           ? this.#end(Exit.succeed(value))
           : Effect.flatMap(Effect.yieldNow, () => this.#end(Exit.succeed(value)))
     })
