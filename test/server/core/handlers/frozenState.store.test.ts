@@ -78,7 +78,7 @@ const MUTATIONS: Record<string, (state: any) => unknown> = {
   "the value of an Option": (state) => state.option.value.n++,
   "an element of a Chunk": (state) => Chunk.headUnsafe<any>(state.chunk).n++,
   "a redacted value": (state) => Redacted.value<any>(state.secret).n++,
-  "a value of a HashMap": (state) => HashMap.getUnsafe<string, any>(state.byId, "1").n++,
+  "a value of a HashMap": (state) => HashMap.getUnsafe(state.byId as HashMap.HashMap<string, any>, "1").n++,
   "JSON": (state) => state.json.list.push(2)
 }
 
