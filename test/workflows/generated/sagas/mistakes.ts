@@ -115,4 +115,4 @@ export const withMistake = <A, E, R>(saga: Saga, world: World, execution: string
 
 /** Whether a problem's error is the stop, or the death of a finalizer, that a mistake must cause. */
 export const isMistake = (error = ""): boolean =>
-  /outside an activity|a payload that differs|derives the idempotency key/.test(error)
+  /(?<!changing value )outside an activity|a payload that differs|derives the idempotency key/.test(error)

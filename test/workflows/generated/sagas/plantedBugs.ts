@@ -146,8 +146,8 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   {
     name: "the workflow's own resume repeats an expired compensation",
     file: "workflows/client/engineService.ts",
-    text: "if (problem?.expired === undefined) return",
-    replacement: "return",
+    text: "state?.problem?.expired === undefined",
+    replacement: "true",
     violation: /was undone again after more than twelve hours/
   }
 ]
