@@ -47,6 +47,7 @@ it.live("the CLI cancels a job, shows it as cancelled, and does not requeue it w
     assert.include(yield* cli("jobs cancel copies running"), "to stop")
     assert.strictEqual(yield* cli("jobs cancel copies waiting"), `Cancelled the job "waiting".\n`)
     assert.match(yield* cli("jobs list copies"), /"running" +cancelling .*\n"waiting" +cancelled /)
+    assert.notInclude(yield* cli("jobs list copies --without-cancelled"), "waiting")
     assert.match(yield* cli("jobs get copies waiting"), /state:? +cancelled/)
     assert.match(yield* cli("jobs types"), /DEAD +CANCELLED.*\n"copies" +0 +0 +1 +0 +0 +1 /)
     assert.include(yield* cli("jobs requeue-all copies"), "Requeued 0 jobs.")

@@ -90,6 +90,8 @@ export interface JobDetail extends JobRow {
 export interface JobListOptions extends Omit<Listing.ListOptions, "snapshot">, ReadOptions {
   /** Reverses the order. Without a `prefix`, dead and finished jobs are then listed newest first. Default: `false`. */
   readonly reverse?: boolean | undefined
+  /** Leaves out the cancelled jobs, so a page can be short or empty and still have a `cursor`. Default: `false`. */
+  readonly withoutCancelled?: boolean | undefined
 }
 
 /**
@@ -149,12 +151,13 @@ interface Job extends OfType {
 }
 
 const listJobs = Effect.fnUntraced(
-  function*({ full, type, values, ...options }: OfType & JobListOptions & Display) {
+  function*({ full, type, values, withoutCancelled, ...options }: OfType & JobListOptions & Display) {
     const tx = yield* CurrentAttempt
     yield* requireJobType(tx, type)
     const toJobRow = yield* makeToJobRow(tx, type, { values, full })
     const { cursor, rows, scanned } = yield* Listing.readPage(makeAdminModel(type), options)
-    return { scanned, cursor, items: rows.map(toJobRow) }
+    const shown = withoutCancelled ? rows.filter(({ row }) => !hasEndedCancelled(row)) : rows
+    return { scanned, cursor, items: shown.map(toJobRow) }
   }
 )
 
@@ -340,6 +343,7 @@ export const jobOperations = {
       state: Input.optional(jobState),
       prefix: Input.optional(idPrefix),
       reverse: Input.flag("Reverse the order. Without --prefix, --state dead then lists the newest first"),
+      withoutCancelled: Input.flag("Leave out the cancelled jobs, which --state dead otherwise includes"),
       ...Input.display
     },
     limit: { default: 100, max: Listing.PAGE_LIMIT },
