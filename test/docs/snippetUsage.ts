@@ -58,6 +58,8 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal([/SendFailed.*550/.test(items[0].error), items[0].error.includes("ada@")], [true, false])`
   },
   "docs/guides/operating-jobs.md": {
+    cancelExport: `const add = Tenant.transact(Exports.add("a", { rows: 7 }))
+      $equal(await $run(Effect.andThen(add, cancelExport("a"))), "cancelled after 7 rows")`,
     showFailures: "await $run(showFailures)",
     retryCustomer: "await $run(retryCustomer)",
     pauseAll: "await $run(Effect.all([pauseAll, resumeAll, upgrade, pauseOne]))",
