@@ -1,30 +1,33 @@
 /** Tests that a job which keeps losing its lease comes to an end, and that progress and harmless jobs are spared. */
 import { assert, describe } from "@effect/vitest"
-import { Array, Effect, Layer, Schedule, Schema } from "effect"
-import { type Backend, DgenPersistence, DgenServer, Jobs, Tenant } from "effect-dgen"
+import { Array, Effect, Latch, Layer, Schedule, Schema } from "effect"
+import { Backend, DgenPersistence, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import type { Process, World } from "../../src/testing/Simulation.ts"
+import { interceptCommits } from "../support/commits.ts"
 import { tenant, test } from "../system/simulation/counters.ts"
 
 const { transact } = Tenant
+
+const withSlowCommits = Effect.updateService(
+  Backend.Backend,
+  (backend) => interceptCommits(backend, (_, commit) => Effect.delay(commit, 10))
+)
 
 /** A process that a handler can crash, and that its supervisor then restarts. */
 class Machine {
   crashes = 0
   #process: Process | undefined
-  #isCrashing = false
+  readonly #crashed = Latch.makeUnsafe()
 
-  readonly crash: Effect.Effect<never> = Effect.suspend(() => {
-    this.#isCrashing = true
-    return Effect.never
-  })
+  readonly crash: Effect.Effect<never> = Effect.andThen(this.#crashed.open, Effect.never)
 
-  /** Runs the layer for `minutes`. A crash takes effect within 100 ms. */
+  /** Runs the layer for `minutes`. Its commits take time, so that workers with quick handlers prefetch jobs. */
   run(world: World, layer: Layer.Layer<never, unknown, Backend.Backend>, minutes: number): Effect.Effect<void> {
     const restart = Effect.gen({ self: this }, function*() {
-      this.#isCrashing = false
-      this.#process = yield* world.spawn("worker", Layer.launch(Layer.fresh(layer)))
-      while (!this.#isCrashing) yield* Effect.sleep(100)
+      yield* this.#crashed.close
+      this.#process = yield* world.spawn("worker", withSlowCommits(Layer.launch(Layer.fresh(layer))))
+      yield* this.#crashed.await
       this.crashes++
       yield* this.#process.kill
     })
@@ -163,6 +166,8 @@ describe("the jobs beside a job that crashes its process", () => {
           yield* machine.run(world, inTenant(worker), 3)
           assert.deepStrictEqual((yield* listJobs(Work, "dead")).map(({ id }) => id), [POISON])
           assert.deepStrictEqual([(yield* transact(Work.counts)).finished, machine.crashes], [59, maxLostRuns])
+          const next = (yield* listJobs(Work)).find(({ id }) => id === POISON + 1)
+          assert.isAbove(next!.attempts, 1, "the next job has lost a lease too")
         }))
     }
   }
