@@ -65,6 +65,16 @@ testOutcomes(PAGE, simulated, {
     assert.closeTo(secondsBetween([...first.starts, ...second.starts])[0]!, 35, 5)
   },
 
+  *"The handler blocks the event loop for a minute"(start) {
+    let runs = 0
+    const startWorker = Effect.gen(function*() {
+      const block: Effect.Effect<void> = Effect.suspend(() => (runs++, process.freeze(60_000)))
+      const process = yield* start(Mails.layerWorker(() => Effect.andThen(block, Effect.sleep("1 second"))))
+    })
+    yield* Effect.all([startWorker, startWorker, startWorker, add(1), Effect.sleep("10 minutes")])
+    assert.deepStrictEqual([runs, yield* stateOf(1)], [5, "dead"])
+  },
+
   *"You add a job with an id that is in use"(start) {
     const refusal = Effect.map(Effect.flip(add(1, "second")), ({ _tag }) => _tag)
     yield* add(1)
