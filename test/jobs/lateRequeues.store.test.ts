@@ -62,7 +62,7 @@ jobsSuite("old dead jobs", ({ timed }) => {
       assert.strictEqual(yield* Effect.provide(Refunds.requeueAll(), logger), 1)
       assert.match(lines.join(), /skipped 2 that had been dead for over 30 days/)
       assert.strictEqual(yield* Admin.jobs.requeueAll("refunds"), 0)
-      assert.strictEqual((yield* Effect.flip(Refunds.requeueAll({ force: "no" as never }))).option, "force")
+      assert.deepInclude(yield* Effect.flip(Refunds.requeueAll({ force: "no" as never })), { option: "force" })
       assert.deepStrictEqual(yield* deadIds, ["a", "b"])
 
       assert.strictEqual(yield* Refunds.requeueAll({ force: true, where: ({ id }) => id === "a" }), 1)
