@@ -52,7 +52,7 @@ describe.each([true, false])("the forms of an agenda (hosted: %s)", (hosted) => 
             const text = `${round}.${step}`.padEnd(isFilling || random.chance(0.5) ? padding : 0)
             const at = start + (random.chance(0.5) ? 0 : 100)
             if (isOwn) yield* server.call("Set", { id, text, at }, { idempotencyKey: text.trim() })
-            else yield* newer.castLater("Ring", { text, note: "new" }, { at, id })
+            else yield* newer.castLater("Ring", { text }, { at, id })
             timers = [...timers, { id, text, at }].sort((a, b) => a.at - b.at)
           }
           assert.deepStrictEqual((yield* newer.timers).map(({ id }) => id), timers.map(({ id }) => id))

@@ -27,7 +27,7 @@ const callerManaged = <A, E>(body: Effect.Effect<A, E, Transaction.Transaction>)
 
 const fixture = (hosted: boolean) => {
   const { client, Reminders, run } = makeReminders({ hosted })
-  const definition = { name: "Reminders", hosted } as Definition
+  const definition = { name: "Reminders", hosted, messages: new Map() as Definition["messages"] } as Definition
   const keysIn = ({ prefix }: { readonly prefix: Uint8Array }) => new ServerKeys(prefix, address.tuid, definition)
   const withAgenda = <A>(use: (agenda: Agenda) => Effect.Effect<A>) =>
     backgroundStep((tx) => Effect.flatMap(openAgenda(tx, keysIn(tx)), use))

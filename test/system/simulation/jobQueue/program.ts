@@ -31,6 +31,7 @@ const DRAIN_TIMEOUT_MILLIS = 20 * 60_000
 const PERMANENT = new Set([
   "count",
   "deadRetention",
+  "fields",
   "manifest",
   "retention",
   "settings",
