@@ -164,7 +164,7 @@ const resultTests = ({ live, timed }: Harness) => {
       yield* finishNext(Parents, long)
       assert.deepStrictEqual((yield* transact(Children.results("s", Parents)))[0]!.data, long)
       for (const lose of [Parents.add(0, { ...long, done: 0 }, { ifExists: "resubmit" }), Parents.remove(0)]) {
-        yield* transact<unknown, unknown, never>(lose)
+        yield* transact(lose as Effect.Effect<unknown, unknown, Transaction.Transaction>)
         const error = yield* Effect.flip(transact(Children.results("s", Parents)))
         assert.instanceOf(error, Jobs.ResultLost)
         assert.include(error.message, "long parents")

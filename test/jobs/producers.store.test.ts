@@ -115,7 +115,7 @@ jobsSuite("replaceIfEnded", ({ live, timed }) => {
       assert.deepStrictEqual(yield* result, ["finished", 70_000])
       yield* pass(1)
       yield* transact(Work.add("parent", "input", replaceIfEnded))
-      assert.deepStrictEqual(yield* result, ["removed", undefined])
+      assert.instanceOf(yield* Effect.flip(result), Jobs.ResultLost)
     })
   )
 
