@@ -20,8 +20,7 @@ const pullBatch = Effect.gen(function*() {
     {
       service: Room as never,
       tenant: yield* Effect.context<Tenant.Tenant>(),
-      openSubscriptions: new Map(),
-      warnedGroups: new Set()
+      openSubscriptions: new Map()
     },
     { ...exposure, limits: { ...exposure.limits, maxSubscriptionBytes: BATCH_BYTES } },
     { address: "a", headers: {} } as never,
