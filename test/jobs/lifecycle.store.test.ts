@@ -69,6 +69,8 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       const Old = Jobs.make("versions", { data: Data })
       const New = Jobs.make("versions", { data: Schema.Struct({ ...Data.fields, to: Schema.optional(Schema.String) }) })
       yield* transact(New.add(0, { ...data(0), to: "ada" }))
+      // A worker leaves a job with an undeclared field to another version, unless the job is older than its own start.
+      yield* Effect.sleep("10 millis")
       const job = (yield* inOtherProcess(acceptNow(Old)))!
       yield* inOtherProcess(transact(Old.update(job, data(1))))
       assert.deepStrictEqual(yield* transact(New.getData(0)), { ...data(1), to: "ada" })
@@ -308,7 +310,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
     Effect.gen(function*() {
       const Twice = Jobs.make("twice", {
         data: Data,
-        retry: Schedule.spaced("1 milli").pipe(Schedule.upTo({ times: 2 }))
+        retry: Schedule.spaced("10 millis").pipe(Schedule.upTo({ times: 2 }))
       })
       yield* transact(Twice.add("one", data(1)))
       for (const attempt of [1, 2]) {

@@ -9,6 +9,9 @@ import { acceptNow, openLayer } from "./support.ts"
 const { transact } = Tenant
 const version = <A, I>(data: Schema.Codec<A, I>) => Jobs.make("work", { data })
 
+/** A worker takes a job with an undeclared field only if that job is older than the worker's first start. */
+const acceptAsFirstWorker = <A>(type: Jobs.JobType<A>) => Effect.delay(acceptNow(type), 10)
+
 describe("update", () => {
   race("it refuses data that its schema encodes but cannot decode", function*() {
     const work = version(Schema.String.pipe(Schema.decodeTo(Schema.NonEmptyString, SchemaTransformation.trim())))
@@ -21,7 +24,10 @@ describe("update", () => {
     const Refund = Schema.Struct({ cents: Schema.Literal(0), reason: Schema.String })
     const older = version(Schema.Union([Refund, Schema.Struct({ cents: Schema.Int })]))
     const newer = version(Schema.Struct({ cents: Schema.Int, reason: Schema.String }))
-    const job = yield* Effect.andThen(transact(newer.add("a", { cents: 5, reason: "order" })), acceptNow(older))
+    const job = yield* Effect.andThen(
+      transact(newer.add("a", { cents: 5, reason: "order" })),
+      acceptAsFirstWorker(older)
+    )
     yield* transact(older.update(job!, { cents: 0 }))
     assert.deepStrictEqual(yield* transact(older.getData("a")), { cents: 0 })
   })
@@ -30,7 +36,7 @@ describe("update", () => {
     const older = version(Schema.Struct({ text: Schema.String }))
     const newer = version(Schema.Struct({ text: Schema.String, note: Schema.optionalKey(Schema.String) }))
     const half = "x".repeat(DATA_LIMIT_BYTES / 2)
-    const job = yield* Effect.andThen(transact(newer.add("a", { text: "", note: half })), acceptNow(older))
+    const job = yield* Effect.andThen(transact(newer.add("a", { text: "", note: half })), acceptAsFirstWorker(older))
     yield* transact(older.update(job!, { text: half }))
     assert.hasAllKeys(yield* transact(newer.getData("a")), ["text"])
   })
