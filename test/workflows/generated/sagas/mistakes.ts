@@ -113,6 +113,11 @@ export const withMistake = <A, E, R>(saga: Saga, world: World, execution: string
   return mistake.isFirst ? Effect.andThen(work, body) : Effect.tap(body, work)
 }
 
-/** Whether a problem's error is the stop, or the death of a finalizer, that a mistake must cause. */
+/**
+ * Whether a problem's error is the stop, or the death of a finalizer, that a mistake must cause. Of several deaths, the
+ * error has only the first one's cause, so the finalizer is recognized by its name.
+ */
 export const isMistake = (error = ""): boolean =>
-  /(?<!changing value )outside an activity|a payload that differs|derives the idempotency key/.test(error)
+  /(?<!changing value )outside an activity|a payload that differs|derives the idempotency key|calls "undo s0"/.test(
+    error
+  )
