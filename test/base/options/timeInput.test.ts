@@ -45,10 +45,25 @@ it.each([
     "31 Apr 2030",
     "Feb 30, 2030 10:00"
   ]],
-  ["it has no month", ["86400", "86400.5", "2030", "TBD 2030", "maybe 2030", "2030 10:00", "2030 GMT+1", "2030-011"]],
+  ["it has no month", [
+    "86400",
+    "86400.5",
+    "1800.5",
+    "2030",
+    "TBD 2030",
+    "maybe 2030",
+    "2030 10:00",
+    "2030 GMT+1",
+    "2030-011"
+  ]],
   ["it has no year", ["in 5", "Mar 4 10:00 +0100", "4 Mar (2030)", ""]]
 ])("a date string is refused if %s", (_, texts) => {
   for (const text of texts) assert.isNaN(timeToMillis(text), text)
+})
+
+it("the parts of a date roll over, so that a program can add days or months to them", () => {
+  assert.strictEqual(timeToMillis({ year: 2030, month: 2, day: 23 + 7 }), Date.parse("2030-03-02"))
+  assert.strictEqual(timeToMillis({ year: 2030, month: 12 + 1, day: 1 }), Date.parse("2031-01-01"))
 })
 
 it.effect("a timer, a job and a filter refuse an ambiguous date, and name the accepted forms", () =>

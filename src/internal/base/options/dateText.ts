@@ -38,7 +38,7 @@ const isRealDay = (year: string, month: number, day: string): boolean => {
 }
 
 const isNumericDate = ([year = "", month = "", day]: ReadonlyArray<string>): boolean =>
-  // "86400.5" is a number, and "2030-011" is the eleventh day of a year.
+  // "86400 5" is no month, and "2030-011" is the eleventh day of a year.
   isYear(year) && (day !== undefined || (year.length === 4 && month.length <= 2)) &&
   isRealDay(year, Number(month), day ?? "1")
 
@@ -54,7 +54,8 @@ const isDateWithName = (word: string, numbers: ReadonlyArray<string>): boolean =
 
 /** Returns whether a string has a year and a month that cannot be confused, and no day that this month lacks. */
 export const isUnambiguousDate = (text: string): boolean => {
-  if (!/\d{4}/.test(text)) return false
+  // JavaScript reads the number "1800.5" as May 1800.
+  if (!/\d{4}/.test(text) || !Number.isNaN(Number(text))) return false
   const date = text.toLowerCase().replace(NOT_THE_DATE, " ")
   const numbers = date.match(/\d+/g) ?? []
   const monthName = date.match(/\p{L}+/gu)?.findLast((word) => monthOf(word) > 0)
