@@ -18,6 +18,7 @@ import type { ActionRequest } from "../../definition/model.ts"
 import { isHalt } from "../../definition/outcome.ts"
 import { StateCopy } from "../../state/stateCopy.ts"
 import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
+import { secretSources } from "../handlers/invoke.ts"
 import { detectStateMutation } from "../handlers/stateChanges.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { runSideEffect, type SideEffectResult } from "./runSideEffect.ts"
@@ -88,7 +89,7 @@ const runMessageActions = Effect.fnUntraced(
       const description = `the action "${request.tag}"`
       const run = suspendUserEffect(() => handler(request.payload, context)).pipe(
         Effect.provideService(SideEffectIdentities, identities),
-        (handling) => hidingQuotedSecrets(handling, [request.payload, state], "all")
+        (handling) => hidingQuotedSecrets(handling, secretSources(server, request.payload, state), "all")
       )
       const exit = yield* runAfterCommit(server, description, detectStateMutation(server, description, state, run))
       if (Exit.isFailure(exit)) {

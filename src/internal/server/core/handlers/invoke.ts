@@ -24,6 +24,7 @@ import { formatArgument, formatValue, tryOr } from "../../../base/diagnostics/fo
 import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import { getCodec, getValidator } from "../../../base/encoding/codec.ts"
 import { describeSchema, descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
+import { hasSecret } from "../../../base/redaction/deriveMask.ts"
 import { hideQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { isResolved, suspendEager } from "../../../base/runtime/eager.ts"
 import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
@@ -209,6 +210,10 @@ export const handle = (
 export const toEffect = <A, R>(result: A | Effect.Effect<A, unknown, R>): Effect.Effect<A, unknown, R> =>
   Effect.isEffect(result) ? result as Effect.Effect<A, unknown, R> : Effect.succeed(result)
 
+/** Returns the values to search for the secrets that a handler's error quotes. A state without secrets can be large. */
+export const secretSources = ({ definition }: ServerInstance, payload: unknown, state: unknown): unknown =>
+  hasSecret(definition.state) ? [payload, state] : payload
+
 /** Runs `handlerEffect` under the purity rules and converts its outcome into a result or a crash. */
 export const runHandler = (
   server: ServerInstance,
@@ -222,7 +227,8 @@ export const runHandler = (
   const pure = invoker.isStrict
     ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect)
     : handlerEffect
-  const hideSecrets = (cause: Cause.Cause<unknown>) => hideQuotedSecrets(cause, [input.payload, state], "defects")
+  const hideSecrets = (cause: Cause.Cause<unknown>) =>
+    hideQuotedSecrets(cause, secretSources(server, input.payload, state), "defects")
   let span: Tracer.AnySpan | undefined
   // The span records a defect before it is handled below.
   const effect = invoker.isTraced

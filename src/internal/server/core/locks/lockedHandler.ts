@@ -47,7 +47,7 @@ import { runActions } from "../actions/actions.ts"
 import type { LimitPermit } from "../actions/limit.ts"
 import { runSideEffect } from "../actions/runSideEffect.ts"
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
-import { makeHandlerContext, toEffect } from "../handlers/invoke.ts"
+import { makeHandlerContext, secretSources, toEffect } from "../handlers/invoke.ts"
 import { detectStateMutation } from "../handlers/stateChanges.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
@@ -138,7 +138,7 @@ const runHandler = (
     Effect.provideService(SideEffectIdentities, new IdentitySource(input.id, "locked"))
   )
   const description = `the locked handler of "${input.message.tag}"`
-  const guarded = hidingQuotedSecrets(handling, [input.payload, state], "defects")
+  const guarded = hidingQuotedSecrets(handling, secretSources(server, input.payload, state), "defects")
   const run = detectStateMutation(server, description, state, guarded)
   const abandonWhen = Effect.raceFirst(awaitOwnExpiry(server, acquired), awaitLockLoss(server, lock))
   const options = { blocksQueue: true, abandonWhen, monitor: warnWhileRunning(`${server.name}: ${description}`) }
