@@ -1,11 +1,12 @@
 /** The application's code parses a redacted card number, and the exception quotes it. No log, span or tool may show it. */
 import { assert, it } from "@effect/vitest"
 import { Cause, Effect, Exit, HashMap, Layer, Logger, Redacted, Schema, Stream, Tracer } from "effect"
-import { Admin, DgenProxy, DgenProxyServer, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Admin, DgenPersistence, DgenProxy, DgenProxyServer, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
+import { PersistedQueue } from "effect/persistence"
 import { RpcTest } from "effect/rpc"
 import { TestClock } from "effect/testing"
-import { Activity, Workflow } from "effect/workflow"
+import { Activity, DurableQueue, Workflow } from "effect/workflow"
 import { inspect } from "node:util"
 import { formatCause } from "../../src/internal/base/diagnostics/formatError.ts"
 import { describeHiddenError, hideQuotedSecrets } from "../../src/internal/base/redaction/quotedSecrets.ts"
@@ -112,6 +113,15 @@ for (
   })
 }
 
+test("a dead-letter handler", /Unexpected card <redacted>/, function*() {
+  const { Wallet, call, host } = makeWallet()
+  const handler = Wallet.layerDeadLetter(({ payload }: any) =>
+    Effect.die(new Error(`Unexpected card ${Redacted.value(payload.card)}`))
+  )
+  yield* Layer.build(Layer.provide(host, handler))
+  yield* Effect.andThen(Effect.forkChild(call("Parse", card)), settle)
+})
+
 const migrated = DgenServer.versions(Card).to(Card, parse)
 
 test("the migration of a state", MESSAGE_HIDDEN, function*() {
@@ -203,6 +213,24 @@ for (
     return yield* Tenant.transact(Admin.workflows.get("Pay", id))
   })
 }
+
+const Queues = Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
+
+test("the taker of a persisted queue", QUOTATION_HIDDEN, function*() {
+  const make = PersistedQueue.make({ name: "cards", schema: Card, maxAttempts: 1 })
+  const queue = yield* Effect.provide(make, yield* Layer.build(Queues))
+  yield* Effect.andThen(queue.offer(card, { id: "a" }), Effect.exit(queue.take(parsing)))
+  return yield* Tenant.transact(Admin.jobs.get(["PersistedQueue", "cards"], "a"))
+})
+
+test("the worker of a durable queue", QUOTATION_HIDDEN, function*() {
+  const Cards = DurableQueue.make({ name: "cards", payload: Card.fields, idempotencyKey: () => "one" })
+  const layers = Layer.merge(Pay.toLayer(() => DurableQueue.process(Cards, card)), DurableQueue.worker(Cards, parsing))
+  const engine = yield* Layer.build(Layer.provideMerge(layers, [DgenWorkflow.layer(), Queues]))
+  const id = yield* Effect.provide(Pay.execute(otherCard, { discard: true }), engine)
+  yield* settle
+  return yield* Tenant.transact(Admin.workflows.get("Pay", id))
+})
 
 test("the idempotencyKey of a workflow", MESSAGE_HIDDEN, function*() {
   const Keyed = Workflow.make("Keyed", { payload: Card.fields, idempotencyKey: parse })

@@ -24,10 +24,12 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import { isDeadLetterCause, PersistedQueueError } from "effect/persistence/PersistedQueue"
+import * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
+import { hideQuotedSecrets } from "../../base/redaction/quotedSecrets.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
@@ -77,7 +79,9 @@ const outcomeOf = (
     return Effect.succeed(fail("the element cannot be decoded with the schema of its queue"))
   }
   if (Cause.hasInterruptsOnly(exit.cause)) return Effect.succeed(RELEASE)
-  const error = formatCause(exit.cause)
+  // The store does not get the element's schema, so any part of the element can be a secret.
+  const secrets = Redacted.make((job.data as { readonly element?: unknown }).element)
+  const error = formatCause(hideQuotedSecrets(exit.cause, secrets, "all"))
   const request = findRetryError(exit.cause)
   // While the tenant is paused, a taker's calls fail, which must not use an attempt. The gate decides, because the
   // taker may have replaced that error with its own.

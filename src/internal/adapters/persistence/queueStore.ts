@@ -8,7 +8,7 @@
  * so `offer` must tell a repeated offer from a new one.
  *
  * This store does not get the schemas of elements, so it cannot record which parts are secret. Admin tools therefore
- * hide the whole element.
+ * hide the whole element, and a taker's error is stored without the parts of the element that it quotes.
  */
 import * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
@@ -16,6 +16,7 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import { PersistedQueueError, PersistedQueueStore } from "effect/persistence/PersistedQueue"
 import * as RcMap from "effect/RcMap"
+import * as Redacted from "effect/Redacted"
 import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
 import { TokenParsed } from "effect/workflow/DurableDeferred"
@@ -212,7 +213,12 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
       const { element, id } = job.data as typeof Data.Type
       if (name.startsWith(DURABLE_QUEUE_PREFIX)) {
         // When this fiber reports the result, the engine looks here to check which execution it belongs to.
-        takenElements.set(yield* Effect.fiber, { tenant, name: `${name}/${id}`, addedAt })
+        takenElements.set(yield* Effect.fiber, {
+          tenant,
+          name: `${name}/${id}`,
+          addedAt,
+          element: Redacted.make(element)
+        })
       }
       return { id, attempts: job.attempt, element }
     }, (take) => guardOperation("PersistedQueue.take", take)),

@@ -19,6 +19,7 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../../base/diagnostics/mistakes.ts"
 import { describeUnresolved } from "../../base/diagnostics/unresolved.ts"
 import { resemblesOptions, throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
+import { hidingQuotedSecrets } from "../../base/redaction/quotedSecrets.ts"
 import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { captureContext, withCapturedContext } from "../../base/telemetry/userContext.ts"
@@ -239,7 +240,10 @@ const makeHandlerMethods = (
     layerDeadLetter: (handler) => {
       if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the dead-letter handler must be a function`)
       const bind = (context: Context.Context<unknown>): Model.DeadLetterHandler => (deadLetter) =>
-        withCapturedContext(suspendUserEffect(() => handler(deadLetter)), context)
+        withCapturedContext(
+          hidingQuotedSecrets(suspendUserEffect(() => handler(deadLetter)), deadLetter.payload, "all"),
+          context
+        )
       return boundLayer(DeadLetters, bind)
     },
     layerDurable: (options) =>

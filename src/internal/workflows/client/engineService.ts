@@ -32,6 +32,7 @@ import { packValue } from "../../base/encoding/codec.ts"
 import { CurrentCacheBudget } from "../../base/memory/cacheBudget.ts"
 import { describeEffectProblem } from "../../base/platform/effectCheck.ts"
 import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../../base/platform/effectInternals.ts"
+import { hidingQuotedSecrets } from "../../base/redaction/quotedSecrets.ts"
 import { CurrentDryRun, Registry } from "../../base/runtime/dryRun.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
@@ -105,6 +106,13 @@ const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: Dur
   if (stored === undefined || stored === null) return Option.none()
   return Option.some(yield* decodeStored({ address, name: `the exit of the deferred "${name}"` }, deferred, stored))
 })
+
+/** Hides the parts of its element that the failure of a `DurableQueue` worker quotes. */
+const hideTakenElement = <A, E>(exit: Exit.Exit<A, E>): Effect.Effect<Exit.Exit<A, E>> =>
+  Effect.flatMap(
+    Effect.fiber,
+    (fiber) => Effect.exit(hidingQuotedSecrets(exit, takenElements.get(fiber)?.element, "defects"))
+  )
 
 /** Stores the exit of a deferred, unless it has one. This is how a signal reaches an execution. */
 const deferredDone = Effect.fnUntraced(function*(
@@ -325,7 +333,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       if (rolloutError !== undefined && !Exits.hasDeclaredError(deferred, cause)) return Effect.die(rolloutError)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
       return Effect.matchEffect(validated, {
-        onSuccess: () => done(options.exit),
+        onSuccess: () => Effect.flatMap(hideTakenElement(options.exit), done),
         onFailure: (error) => done(Exit.die(error))
       })
     }

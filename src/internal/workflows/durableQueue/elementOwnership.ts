@@ -10,6 +10,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
+import type * as Redacted from "effect/Redacted"
 import { equalsBytes } from "../../../Tuple.ts"
 import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import { genericJobScope } from "../../jobs/definition/model.ts"
@@ -25,6 +26,8 @@ interface TakenElement {
   /** The name of the deferred that receives the result. */
   readonly name: string
   readonly addedAt: number
+  /** The queue's store does not get the element's schema, so any part of the element can be a secret. */
+  readonly element: Redacted.Redacted<unknown>
 }
 
 /**
