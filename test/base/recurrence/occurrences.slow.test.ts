@@ -237,8 +237,12 @@ describe("occurrences of cron expressions", () => {
     for (const cron of crons) {
       const { recurrence, source } = Result.getOrThrow(parseCronExpression({ cron }))
       assert.deepStrictEqual(year(recurrenceOfSource(source)), year(recurrence), source.cron)
+      // The nearest text for Friday the 13th also has the Fridays that are the first of a month.
+      const ofText = cron === fridayThe13th
+        ? ["2027-01-01T09:00Z", "2027-08-13T09:00Z", "2027-10-01T09:00Z"]
+        : year(recurrence)
+      assert.deepStrictEqual(year(parseRule(source.cron, source.timeZone)), ofText, source.cron)
       if (cron === fridayThe13th) assert.deepStrictEqual(year(recurrence), ["2027-08-13T09:00Z"])
-      else assert.deepStrictEqual(year(parseRule(source.cron, source.timeZone)), year(recurrence), source.cron)
     }
   })
 

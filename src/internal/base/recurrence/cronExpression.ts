@@ -162,9 +162,10 @@ const format = (cron: Cron.Cron): string => {
   const [, hourStep = 1] = cron.hours
   if (hourStep > 1 && isWildcardHours(cron.hours)) fields[hours] = `*/${hourStep}`
   if (needsBothDayFields(cron)) {
-    // These wildcards match only the first day of a month, and only Sunday.
-    if (cron.days.has(1)) fields[days] = `*/31,${fields[days]}`
-    else if (cron.weekdays.has(0)) fields[weekdays] = `*/7,${fields[weekdays]}`
+    // These wildcards match only Sunday, and only the first day of a month. If the `Cron` has neither, the text gains that
+    // day. Without a wildcard, it would gain every date that matches just one of the fields.
+    if (cron.weekdays.has(0) && !cron.days.has(1)) fields[weekdays] = `*/7,${fields[weekdays]}`
+    else fields[days] = `*/31,${fields[days]}`
   }
   return fields.join(" ")
 }
@@ -238,8 +239,15 @@ export const parseCronExpression = (input: unknown): Result.Result<CronExpressio
     return { recurrence, source: needsIdentity ? { ...source, identity } : source, identity }
   })
 
+const recurrenceOfText = (source: CronSource): RecurrenceRule | undefined =>
+  Result.getOrUndefined(parseCronExpression(source))?.recurrence
+
+/** Returns whether the text of a stored expression has an occurrence at a time. Its `identity` can have fewer. */
+export const matchesText = (source: CronSource, millis: number): boolean =>
+  recurrenceOfText(source)?.next(millis - 1) === millis
+
 /** Returns the occurrences of a stored expression, or `undefined` if this process cannot interpret it. */
 export const recurrenceOfSource = (source: CronSource): RecurrenceRule | undefined =>
   source.identity === undefined
-    ? Result.getOrUndefined(parseCronExpression(source))?.recurrence
+    ? recurrenceOfText(source)
     : recurrenceOfIdentity(source.identity)

@@ -46,18 +46,40 @@ race("a timer fires although those of other servers fill the transaction that fi
   for (const tuid of tuids) assert.deepStrictEqual((yield* (yield* Reminders.client({ tuid })).state)?.rung, ["a"])
 })
 
+/** Returns a `Cron` that needs both a day and a weekday, and whose first occurrence is within two seconds. */
+const cronOfToday = Effect.map(Clock.currentTimeMillis, (now) => {
+  const first = Math.ceil(now / 1_000) * 1_000 + 1_000
+  const { day, hour, minute, second, weekDay } = DateTime.toPartsUtc(DateTime.makeUnsafe(first))
+  const time = { seconds: [second], minutes: [minute], hours: [hour], tz: DateTime.zoneMakeNamedUnsafe("UTC") }
+  return { first, weekDay, cron: Cron.make({ ...time, days: [day], months: [], weekdays: [weekDay], and: true }) }
+})
+
 test(
   "a timer with a Cron that needs both a day and a weekday is still due on such a date after it has fired",
   Effect.gen(function*() {
     const reminders = yield* client
-    const first = Math.ceil((yield* Clock.currentTimeMillis) / 1_000) * 1_000 + 1_000
-    const { day, hour, minute, second, weekDay } = DateTime.toPartsUtc(DateTime.makeUnsafe(first))
-    const time = { seconds: [second], minutes: [minute], hours: [hour], tz: DateTime.zoneMakeNamedUnsafe("UTC") }
-    const cron = Cron.make({ ...time, days: [day], months: [], weekdays: [weekDay], and: true })
+    const { cron, first } = yield* cronOfToday
     yield* Effect.andThen(reminders.castLater("Ring", { text: "a" }, { cron }), run)
     assert.deepStrictEqual(yield* rungSoon, ["a"])
     const [timer] = yield* reminders.timers
     assert.deepStrictEqual(DateTime.toDate(timer!.due), Cron.next(cron, first))
+  })
+)
+
+test(
+  "a timer does not fire on a date that only its stored text has, to which an older release has moved it",
+  Effect.gen(function*() {
+    const reminders = yield* client
+    const { cron, first, weekDay } = yield* cronOfToday
+    yield* reminders.castLater("Ring", { text: "a".padEnd(2_000) }, { cron })
+    // The timer's identity gets another weekday, while its text and its due time stay.
+    const [row] = yield* rowsUnder(Timers.prefixOf(yield* serverKeys(address.tuid, "Reminders")))
+    const value = Buffer.from(row!.value)
+    value.write(String((weekDay + 1) % 7), value.indexOf(`${weekDay} and UTC`))
+    yield* Effect.andThen(overwrite([{ op: "set", key: row!.key, value: Uint8Array.from(value) }]), run)
+    assert.isUndefined(yield* rungSoon)
+    const [timer] = yield* reminders.timers
+    assert.isAbove(DateTime.toEpochMillis(timer!.due), first)
   })
 )
 

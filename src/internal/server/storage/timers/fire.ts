@@ -25,6 +25,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import { deriveIdentity } from "../../../base/encoding/identity.ts"
+import { matchesText } from "../../../base/recurrence/cronExpression.ts"
 import { exceedsClockSkew, latestDue } from "../../../base/recurrence/missed.ts"
 import type { RecurrenceRule } from "../../../base/recurrence/occurrences.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -187,9 +188,10 @@ const enqueueDueTimers = Effect.fnUntraced(function*(
 const selectOccurrence = (timer: StoredTimer, occurrences: RecurrenceRule | undefined, now: number) => {
   if (timer.recurrence === undefined || occurrences === undefined) return timer.due
   const latest = latestDue(occurrences, timer.recurrence.missed, timer.due - 1, now)
-  // The stored due time is no longer an occurrence if the rules of the time zone have changed.
-  if (latest === undefined) return timer.due
-  return latest.shouldRun ? latest.millis : undefined
+  if (latest !== undefined) return latest.shouldRun ? latest.millis : undefined
+  // The due time is no occurrence. Either an older release has computed it from an inexact text, and the timer must not
+  // fire, or the rules of the time zone have changed.
+  return "cron" in timer.recurrence && matchesText(timer.recurrence, timer.due) ? undefined : timer.due
 }
 
 /** Changes a timer's message. An undecodable one stays, so that the consumer treats it like any other. */
