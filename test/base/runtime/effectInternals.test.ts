@@ -82,7 +82,7 @@ describe("fibers and default services", () => {
     const [inner, outer] = ["inner", "outer"].map((name) => () => Effect.sync(() => log.push(name)))
     const observe = Effect.withFiber((fiber) => {
       const continuations = Internals.continuationsOf(fiber)
-      assert.deepStrictEqual(continuations.map(({ payload }) => payload), [outer, inner])
+      assert.deepStrictEqual(continuations.map(({ payload }) => payload), [outer!, inner!])
       Internals.onContinue(continuations[0]!, () => log.push("listener"))
       return Effect.void
     })
