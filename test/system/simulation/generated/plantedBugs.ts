@@ -70,7 +70,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   {
     name: "a dead job sends no continuation",
     file: "jobs/storage/continuations.ts",
-    text: `if (state === "dead") return`,
+    text: `if (state === "dead" && !isCancelled) return`,
     replacement: `if (state === "dead") return Effect.void\nif (false)`,
     seeds: [124, 783],
     features: ["continuations", "jobs"],
