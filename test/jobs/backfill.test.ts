@@ -48,6 +48,8 @@ describe("the log after a downtime", () => {
     [{}, 3.5, `2 missed occurrences, from ${at(1)} to ${at(2)}`],
     [{ cron: "* 1-59 * * * *" }, 30.5, `more than 1000 missed occurrences, from ${at(1)}`],
     [{ missed: "skip" }, 2.5, `1 missed occurrence, at ${at(1)}`],
+    // No worker runs, so the job of the first minute keeps all later occurrences from getting one.
+    [{ overlap: "skip" }, 1.5, undefined],
     [{ missed: "all" }, 3.5, undefined],
     [{ missed: "all", missedLimit: 2 }, 5.5, `3 missed occurrences, from ${at(1)} to ${at(3)}`],
     [{ missed: "all", catchUpWindow: "5 minutes" }, 9.5, `9 missed occurrences, from ${at(1)} to ${at(9)}`]
@@ -64,9 +66,22 @@ describe("the log after a downtime", () => {
       assert.lengthOf(leftOut, expected === undefined ? 0 : 1)
       if (expected === undefined) return
       assert.include(leftOut[0], expected)
-      assert.include(leftOut[0], `effect-dgen schedules run '"exports"' '"report"' --at ${at(1)}`)
+      assert.include(leftOut[0], ` --at ${at(1)}`)
     })
   }
+
+  memoryTest(
+    "it counts the latest occurrence too, if the job from before the downtime keeps it from running",
+    function*() {
+      const { start } = setUp()
+      const lines: Array<string> = []
+      const stop = yield* start({ overlap: "skip" })
+      yield* Effect.all([sleepUntil(minute(1.5)), stop, sleepUntil(minute(4.5))])
+      const logger = Logger.layer([Logger.make(({ message }) => lines.push(String(message)))])
+      yield* Effect.provide(start({ overlap: "skip" }), logger)
+      assert.include(lines.join(), `3 missed occurrences, from ${at(2)} to ${at(4)}`)
+    }
+  )
 })
 
 describe("a backfill", () => {

@@ -20,7 +20,7 @@ export type MissedPolicy = "latest" | "skip"
  * Delay in milliseconds after which an occurrence counts as missed. It is longer than a process restart takes, and
  * shorter than the interval of most schedules.
  */
-const MAX_LATENESS_MILLIS = 60_000
+export const MAX_LATENESS_MILLIS = 60_000
 
 /** Maximum clock skew between processes that is considered normal. */
 export const MAX_CLOCK_SKEW_MILLIS = 60_000

@@ -38,7 +38,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
-import { latestDue } from "../../base/recurrence/missed.ts"
+import { latestDue, MAX_LATENESS_MILLIS } from "../../base/recurrence/missed.ts"
 import { catchUpStart, isOccurrence, occurrencesBetween } from "../../base/recurrence/occurrences.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -231,6 +231,22 @@ const heartbeatDelay = (clock: Clock.Clock, schedule: CronSchedule, windowMillis
   return capSleep(clock, Math.max(intervalMillis, windowMillis / HEARTBEATS_PER_WINDOW), intervalMillis)
 }
 
+/**
+ * Returns the time up to which the occurrences after `handledMillis` are logged as left out. One that `overlap: "skip"` has
+ * dropped, and that `lastMillis` has therefore not reached, counts only after a downtime. On time, the option asks for that.
+ */
+const lastLeftOut = (
+  { recurrence }: CronSchedule,
+  { occurrences: [first], watermarkMillis }: DueOccurrences,
+  lastMillis: number | undefined,
+  handledMillis: number,
+  now: number
+): number => {
+  if (first === undefined) return watermarkMillis
+  const wasDropped = first > (lastMillis ?? -Infinity)
+  return wasDropped && now - (recurrence.next(handledMillis) ?? now) > MAX_LATENESS_MILLIS ? first : first - 1
+}
+
 /** Handles the due occurrences and the requested runs in one transaction. */
 const runIteration = Effect.fnUntraced(function*(
   jobScope: JobScope,
@@ -291,8 +307,8 @@ const runIteration = Effect.fnUntraced(function*(
   const nextMillis = isPaused ? Infinity : updated.nextMillis ?? Infinity
   const windowMillis = nextMillis === Infinity ? Infinity : effectiveCatchUpWindow(schedule, due)
   const nextHeartbeatMillis = now + heartbeatDelay(clock, schedule, windowMillis)
-  const leftOutUntil = due.occurrences.length === 0 ? due.watermarkMillis : due.occurrences[0]! - 1
-  const leftOut = isPaused ? undefined : describeLeftOut(model.type, schedule, handledMillis, leftOutUntil)
+  const leftOutUntil = lastLeftOut(schedule, due, fields.lastMillis, handledMillis, now)
+  const leftOut = isPaused ? undefined : describeLeftOut(jobScope, schedule, handledMillis, leftOutUntil)
   const warnings = [warning, leftOut].filter((message) => message !== undefined)
   return {
     handledBy,
