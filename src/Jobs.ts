@@ -647,8 +647,8 @@ export interface JobType<in out A> {
    *
    * - If the handler succeeds, the job is finished. The handler returns nothing, or `finalData(data)` to replace the
    *   job's data. If that data cannot be stored, the job is dead, and is not retried.
-   * - Any other value does not compile, and is never stored. If it is valid data, a promise or an effect, the job is dead.
-   *   Otherwise the job finishes, and an error is logged.
+   * - Any other value does not compile, unless its effect is typed as `Effect<void>`, and is never stored. If it is valid
+   *   data, a promise or an effect, the job is dead. Otherwise the job finishes, and an error is logged.
    * - If the handler fails, the attempt fails. `PermanentFailure` ends the retries, and `RetryAfter` sets a minimum delay.
    * - If the lease is lost, the handler is interrupted.
    *

@@ -1,6 +1,6 @@
 /**
  * Decides what the value of a handler that has succeeded means for its job. The compiler allows only nothing and
- * `finalData`, but Node runs TypeScript without checking its types, so a handler can return any _bare value_.
+ * `finalData`, but an `Effect<void>` can hide a value, and Node does not check types. So a handler can return any _bare value_.
  *
  * No value leads to a retry, which would repeat the handler's side effects. A job whose result may have been lost is
  * dead, because `awaitEnd`, its continuation and its dependents would otherwise take its old data for that result.
