@@ -14,11 +14,15 @@ const define = (payload: AnySchema) => {
   return Till
 }
 
+const start = (payload: AnySchema) => {
+  const Till = define(payload)
+  const till = Till.behaviour({ init: Effect.succeed(0), handlers: { Pay: (_, n) => DgenServer.reply(n + 1, n + 1) } })
+  return Till.start(till, { tuid: ["one"] })
+}
+
 /** Runs a release for one call, and returns the number of the payment or the tag of the error. */
 const pay = Effect.fnUntraced(function*(sender: AnySchema, payload: unknown, receiver = sender) {
-  const Till = define(receiver)
-  const till = Till.behaviour({ init: Effect.succeed(0), handlers: { Pay: (_, n) => DgenServer.reply(n + 1, n + 1) } })
-  yield* Till.start(till, { tuid: ["one"] })
+  yield* start(receiver)
   const client = yield* define(sender).client({ tuid: ["one"] })
   return yield* Effect.catch(client.call("Pay", payload, { idempotencyKey: "k" }), ({ _tag }) => Effect.succeed(_tag))
 }, Effect.scoped)
@@ -64,8 +68,10 @@ for (const [name, place] of Object.entries(PLACES)) {
   }
 }
 
-it.effect("a retry gets the first reply although the old receiver has ignored one of its fields", () =>
+it.effect("a retry gets the first reply although the first receiver has ignored one of its fields", () =>
   Effect.gen(function*() {
+    // A receiver ignores only the fields that an earlier one has declared.
+    yield* Effect.scoped(start(New))
     for (const receiver of [Old, New]) assert.strictEqual(yield* pay(New, { ...NEW, note: "gift" }, receiver), 1)
   }).pipe(Effect.provide(DgenTest.layer())))
 
