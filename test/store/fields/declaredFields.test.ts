@@ -41,6 +41,16 @@ const PLACES: Record<string, readonly [wrap: (item: AnySchema) => AnySchema, val
     "the payload": [(item) => item, () => line, "coupon"],
     "a list": [Schema.Array, () => [{ amount: 2 }, line], "*.coupon"],
     "a tuple": [(item) => Schema.Tuple([Schema.String, item]), () => ["a", line], "*.coupon"],
+    "the rest of a tuple": [
+      (item) => Schema.TupleWithRest(Schema.Tuple([]), [item, Schema.String]),
+      () => [line, "a"],
+      "*.coupon"
+    ],
+    "an item after the rest of a tuple": [
+      (item) => Schema.TupleWithRest(Schema.Tuple([]), [Schema.String, item]),
+      () => ["a", "b", line],
+      "*.coupon"
+    ],
     "a record": [(item) => Schema.Record(Schema.String, item), () => ({ ada: line }), "*.coupon"],
     "a map": [(item) => Schema.ReadonlyMap(Schema.String, item), () => new Map([["ada", line]]), "*.*.coupon"],
     "an optional field": [(item) => Schema.Struct({ a: Schema.optional(item) }), () => ({ a: line }), "a.coupon"],
@@ -75,6 +85,12 @@ const PLACES: Record<string, readonly [wrap: (item: AnySchema) => AnySchema, val
 const Plain = Schema.Struct({ amount: Schema.Int })
 const Rich = Schema.Struct({ amount: Schema.Int, coupon: Schema.optional(Schema.String) })
 
+const OPEN_SCHEMAS: Record<string, AnySchema> = {
+  "the key of a record": Schema.Record(Schema.String, Schema.Union([Schema.String, Schema.Int])),
+  "a part of an unknown value": Schema.Unknown,
+  "a part of a JSON value": Schema.Json
+}
+
 describe("undeclared fields", () => {
   for (const [place, [wrap, makeValue, path]] of Object.entries(PLACES)) {
     it(`a field in ${place} is newer, unless an earlier release has declared it`, () => {
@@ -106,6 +122,31 @@ describe("undeclared fields", () => {
   it("an empty struct accepts any field, until a later receiver declares that field", () => {
     assert.isUndefined(findNew(Schema.Struct({}), line))
     assert.strictEqual(findNew(Schema.Struct({}), line, { later: declare(Rich).mask }), `the field "amount"`)
+  })
+
+  for (const [kind, open] of Object.entries(OPEN_SCHEMAS)) {
+    it(`a field that a later member of a union allows as ${kind} is not newer, until a later receiver declares it`, () => {
+      const schema = Schema.Union([Plain, open])
+      assert.isUndefined(findNew(schema, line))
+      assert.strictEqual(findNew(schema, line, { later: declare(Rich).mask }), `the field "coupon"`)
+    })
+
+    it(`a field that an earlier release has allowed as ${kind} is removed, until a later receiver declares it`, () => {
+      const earlier = declare(open).mask
+      assert.isUndefined(findNew(Plain, line, { earlier }))
+      assert.strictEqual(findNew(Plain, line, { earlier, later: declare(Rich).mask }), `the field "coupon"`)
+    })
+  }
+
+  it("a record does not excuse a field whose value it would reject", () => {
+    const earlier = declare(Schema.Record(Schema.String, Schema.Int)).mask
+    assert.strictEqual(findNew(Plain, line, { earlier }), `the field "coupon"`)
+  })
+
+  it("a field of a later member of a union is not newer, even below the depth of a stored mask", () => {
+    let [schema, payload]: [AnySchema, unknown] = [Schema.Union([Plain, Rich]), line]
+    for (let depth = 0; depth < 40; depth++) [schema, payload] = [Schema.Struct({ a: schema }), { a: payload }]
+    assert.isUndefined(findNew(schema, payload))
   })
 
   it("a secret in a manifest counts as a declared field, but does not excuse new fields inside it", () => {

@@ -1,7 +1,7 @@
 /** Tests that each way of running work leaves it to a release that declares its new field, on each store. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Layer, Option, Schema } from "effect"
-import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { DgenQueue, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { DataFields } from "../../../src/internal/jobs/storage/dataFields.ts"
 import { MessageFields } from "../../../src/internal/server/storage/messageFields.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
@@ -72,6 +72,53 @@ storeSuite((name, backend) => {
     )
 
     test(
+      "a priority message with a new field runs in its own process, although an old host runs the server",
+      Effect.gen(function*() {
+        const { plain, rich, untilRuns } = releases()
+        yield* deploy(plain.host)
+        const tuids = ["a", "b", "c", "d"].map((id) => [id])
+        yield* Effect.forEach(tuids, (tuid) => Effect.flatMap(plain.Order.client({ tuid }), ({ call }) => call("Ping")))
+        const host = yield* Layer.build(rich.host)
+        for (const tuid of tuids) {
+          const order = yield* Effect.provide(rich.Order.hosted({ tuid }), host)
+          assert.strictEqual(yield* order.priorityCall("Quote", withCoupon("a")), "HALF")
+          yield* order.priorityCast("Pay", withCoupon("a"))
+        }
+        assert.deepStrictEqual(yield* untilRuns(4), Array(4).fill("cast HALF"))
+      })
+    )
+
+    test(
+      "a continuation runs at once if its server declares only a part of the job's data or of the action's value",
+      Effect.gen(function*() {
+        const { rich } = releases()
+        const Part = Schema.Struct({ id: Schema.String })
+        class Audit extends DgenServer.Service<Audit>()("Audit", {
+          state: Schema.Array(Schema.String),
+          messages: {
+            Charged: DgenServer.cast({ payload: Jobs.Ended(Part) }),
+            Checked: DgenServer.cast({ payload: DgenServer.ActionEnded(Part) })
+          },
+          actions: {
+            Check: DgenServer.durable({ success: Schema.Struct({ ...Part.fields, ...COUPON }), onEnd: "Checked" })
+          }
+        }) {}
+        const behaviour = Audit.behaviour({
+          init: Effect.succeed([]),
+          handlers: {
+            Charged: ({ outcome }, ends) => DgenServer.noReply([...ends, outcome._tag], [Audit.action("Check")]),
+            Checked: ({ outcome }, ends) => DgenServer.noReply([...ends, outcome._tag])
+          }
+        })
+        const actions = yield* Layer.build(Audit.layerActions({ Check: () => Effect.succeed(withCoupon("a")) }))
+        const audit = yield* Effect.provide(Audit.start(behaviour, { tuid: ["Audit"] }), actions)
+        yield* deploy(rich.worker)
+        yield* Tenant.transact(rich.Charges.add(1, withCoupon("a"), { onEnd: Audit.continuation("Charged") }))
+        assert.deepStrictEqual(yield* until(audit.state, (ends) => ends?.length === 2), ["Finished", "Succeeded"])
+      })
+    )
+
+    test(
       "an old batch worker and an old accept leave a job with a new field, and take the jobs behind it",
       Effect.gen(function*() {
         const { plain, rich, runs, untilRuns } = releases()
@@ -109,7 +156,9 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const [plain, rich] = [makeTill(), makeTill(COUPON)]
         const till = yield* plain.Till.start(plain.behaviour, { tuid: ["Till"], undecodableGrace: "2 seconds" })
-        const sender = yield* inTenant(yield* otherTenantLayer)(rich.Till.start(rich.behaviour, { tuid: ["Till"], consume: false }))
+        const sender = yield* inTenant(yield* otherTenantLayer)(
+          rich.Till.start(rich.behaviour, { tuid: ["Till"], consume: false })
+        )
         yield* sender.castAll([["Pay", { id: "a" }], ["Pay", withCoupon("b")], ["Pay", withCoupon("c")], ["Pay", {
           id: "d"
         }]])

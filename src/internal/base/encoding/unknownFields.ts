@@ -33,6 +33,8 @@ interface ListShape {
   readonly kind: "list"
   readonly elements: ReadonlyArray<SchemaShape>
   readonly rest: SchemaShape
+  /** The elements that follow the rest, in a `Schema.TupleWithRest`. */
+  readonly trailing: ReadonlyArray<SchemaShape>
 }
 
 interface UnionShape {
@@ -79,9 +81,8 @@ const buildShape = (ast: SchemaAST.AST): ReturnType<SchemaShape> => {
   if (SchemaAST.isSuspend(ast)) return getAstShape(ast.thunk())()
   if (SchemaAST.isObjects(ast)) return buildStructShape(ast)
   if (SchemaAST.isArrays(ast)) {
-    // With elements after the rest, an index alone does not determine an item's schema.
-    const rest = ast.rest.length === 1 ? getAstShape(ast.rest[0]!) : noShape
-    return { kind: "list", elements: ast.elements.map(getAstShape), rest }
+    const [rest = noShape, ...trailing] = ast.rest.map(getAstShape)
+    return { kind: "list", elements: ast.elements.map(getAstShape), rest, trailing }
   }
   if (!SchemaAST.isUnion(ast)) return undefined
   const members = ast.types.filter(isContainer).map((type) => ({
@@ -143,7 +144,16 @@ const resolveShape = (shape: SchemaShape, data: unknown): StructShape | ListShap
   return undefined
 }
 
-const elementShape = (shape: ListShape, index: number): SchemaShape => shape.elements[index] ?? shape.rest
+/** Returns the schema shape of an item of `list`. */
+const itemShape = ({ elements, rest, trailing }: ListShape, list: unknown, index: number): SchemaShape =>
+  elements[index] ?? trailing.at(index - (list as ReadonlyArray<unknown>).length) ?? rest
+
+/**
+ * Returns the schema shape that an item has in every version of a list. With elements after the rest, an index alone does
+ * not determine it, so the unknown fields of such items are not preserved.
+ */
+const elementShape = ({ elements, rest, trailing }: ListShape, index: number): SchemaShape =>
+  elements[index] ?? (trailing.length === 0 ? rest : noShape)
 
 /** Returns the schema shape of a field, or `undefined` if the field is unknown. */
 const fieldShape = (shape: StructShape, key: string): SchemaShape | undefined =>
@@ -154,7 +164,7 @@ export const hasUnknownFields = (shape: SchemaShape, data: unknown): boolean => 
   const target = resolveShape(shape, data)
   if (target === undefined) return false
   if (target.kind === "list") {
-    return (data as Array<unknown>).some((item, index) => hasUnknownFields(elementShape(target, index), item))
+    return (data as Array<unknown>).some((item, index) => hasUnknownFields(itemShape(target, data, index), item))
   }
   return Object.keys(data as JsonObject).some((key) => {
     const part = fieldShape(target, key)
@@ -182,7 +192,7 @@ export const visitUnknownFields = (
   if (target === undefined) return
   const isKept = target.kind === "struct" && target.fields.size === 0 && target.rest === undefined
   for (const [key, value] of Object.entries(data as JsonObject)) {
-    const part = target.kind === "list" ? elementShape(target, Number(key)) : fieldShape(target, key)
+    const part = target.kind === "list" ? itemShape(target, data, Number(key)) : fieldShape(target, key)
     path.push({ key, isField: target.kind === "struct" && (target.rest === undefined || target.fields.has(key)) })
     if (part === undefined) visit(path, value, isKept)
     else visitUnknownFields(part, value, visit, path)

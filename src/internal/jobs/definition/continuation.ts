@@ -8,6 +8,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { ElementSchema } from "../../base/encoding/tuple/schema.ts"
+import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import { isBytes } from "../../base/platform/realms.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
@@ -108,23 +109,53 @@ const requireSchema = (operation: string, schema: PureSchema): PureSchema => {
   throw new TypeError(`${operation}: the argument must be a schema`)
 }
 
+/** For the payload schema of each continuation, the schema of the data or the value that it reports. */
+const reportedSchemas = sharedWeakMap<object, PureSchema>("reportedSchemas")
+
+const jobDataSchemas = sharedWeakMap<object, true>("jobDataSchemas")
+
+/** Remembers that a job type has this schema for its data. */
+export const registerDataSchema = (data: PureSchema): void => {
+  jobDataSchemas.set(data, true)
+}
+
+/**
+ * Returns whether a payload schema is that of a continuation, and may omit fields on purpose. A continuation has all of
+ * the job's data, of which a server may declare only what it reads. A job type's own schema omits nothing.
+ */
+export const mayOmitFields = (payload: object): boolean => {
+  const reported = reportedSchemas.get(payload)
+  return reported !== undefined && !jobDataSchemas.has(reported)
+}
+
+const reporting = <S extends object>(reported: PureSchema, payload: S): S => {
+  reportedSchemas.set(payload, reported)
+  return payload
+}
+
 export const jobEndSchema = (data: PureSchema): Schema.Codec<JobEnd<any>, unknown> =>
-  Schema.Struct({
-    id: ElementSchema,
-    outcome: Schema.Union([
-      Schema.TaggedStruct("Finished", { data: requireSchema("Jobs.Ended", data) }),
-      Dead,
-      // An older release knows no cancel, and would reject another tag. It ignores the data, and reads a removal.
-      Schema.Struct({ _tag: Schema.Literal("Removed").transform("Cancelled"), data }),
-      Schema.TaggedStruct("Removed", {})
-    ])
-  })
+  reporting(
+    data,
+    Schema.Struct({
+      id: ElementSchema,
+      outcome: Schema.Union([
+        Schema.TaggedStruct("Finished", { data: requireSchema("Jobs.Ended", data) }),
+        Dead,
+        // An older release knows no cancel, and would reject another tag. It ignores the data, and reads a removal.
+        Schema.Struct({ _tag: Schema.Literal("Removed").transform("Cancelled"), data }),
+        Schema.TaggedStruct("Removed", {})
+      ])
+    })
+  )
 
 export const actionEndSchema = (success: PureSchema): Schema.Codec<ActionEnd<any>, unknown> =>
-  Schema.Struct({
-    id: Schema.String,
-    outcome: Schema.Union([
-      Schema.TaggedStruct("Succeeded", { value: requireSchema("DgenServer.ActionEnded", success) }),
-      Dead
-    ])
-  })
+  reporting(
+    success,
+    Schema.Struct({
+      id: Schema.String,
+      outcome: Schema.Union([
+        Schema.TaggedStruct("Succeeded", { value: requireSchema("DgenServer.ActionEnded", success) }),
+        Dead
+      ])
+    })
+  )

@@ -36,6 +36,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { abortBody } from "../../store/transaction/failures.ts"
 import type { Read } from "../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
+import { registerDataSchema } from "./continuation.ts"
 import { InvalidData, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
 import type { Lane } from "./lanes.ts"
 import { JobKeys, JobType } from "./layout.ts"
@@ -291,6 +292,7 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
     ({ option, problem }) => new TypeError(`Jobs.make(${formatElement(type)}): ${option} ${problem}`)
   )
   const schema = data as JobTypeOptions["data"]
+  registerDataSchema(schema)
   const { dead, finished } = typeof retention === "object" ? retention : { finished: retention, dead: undefined }
   return {
     ...options,

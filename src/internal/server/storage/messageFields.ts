@@ -4,6 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
+import { mayOmitFields } from "../../jobs/definition/continuation.ts"
 import { DefinitionSpace } from "../../queue/spaces.ts"
 import { DeclaredFields, fieldsOfManifest } from "../../store/fields/declaredFields.ts"
 import { FIELDS_TABLE, type Receiver } from "../../store/fields/newFields.ts"
@@ -15,7 +16,7 @@ export const MessageFields = Table.make(DefinitionSpace, "fields", FIELDS_TABLE)
 
 /** Returns the receiver of a definition's messages. The name of a payload is the tag of its message. */
 export const getMessageReceiver = memoize(({ messages, name }: Definition): Receiver => ({
-  declared: new DeclaredFields(Array.from(messages.values(), ({ payload, tag }) => [tag, payload])),
+  declared: new DeclaredFields(Array.from(messages.values(), ({ payload, tag }) => [tag, payload]), mayOmitFields),
   rows: (tx) => MessageFields.in(tx.prefix, [name]),
   readManifest: (tx) =>
     Effect.map(

@@ -22,7 +22,10 @@ type PayloadSchema = Schema.Codec<unknown, unknown>
 export interface UndeclaredField {
   /** It is empty if the whole payload is undeclared. It is valid only while the field is being tested. */
   readonly path: ReadonlyArray<Step>
-  /** Whether the field is in a `Schema.Struct({})`. That accepts any object, so this very code may have sent it. */
+  /**
+   * Whether this very release may have sent the field on purpose. It is in a `Schema.Struct({})`, which accepts any
+   * object, or in a payload whose schema is partial.
+   */
   readonly isAccepted: boolean
 }
 
@@ -58,25 +61,46 @@ const containerWithoutSecrets = memoize((container: Container): Container => ({
 export const fieldsOfManifest = (masks: Iterable<readonly [name: string, mask: Mask]>): Mask =>
   withoutSecrets(byName(masks))
 
-/** Returns whether `fields` names the field at `path` of a payload. A record or an unknown value names no field. */
-export const namesField = (fields: Mask, name: string, payload: unknown, path: ReadonlyArray<Step>): boolean => {
+/** Returns the alternatives of `fields` that match the value at `path` of a payload. */
+const matchAt = (fields: Mask, name: string, payload: unknown, path: ReadonlyArray<Step>): Mask => {
   let mask = child(fields, name)
-  if (path.length === 0) return mask.length > 0
   let data = payload
-  for (const { key } of path.slice(0, -1)) {
+  for (const { key } of path) {
     mask = child(match(mask, data) ?? UNKNOWN, key)
     data = (data as Record<string, unknown>)[key]
   }
-  return (match(mask, data) ?? UNKNOWN).some((one) => isContainer(one) && one.entries.has(path.at(-1)!.key))
+  return match(mask, data) ?? UNKNOWN
 }
+
+/** A test of whether `fields` has the field at `path` of a payload. */
+export type FieldTest = (fields: Mask, name: string, payload: unknown, path: ReadonlyArray<Step>) => boolean
+
+/** Tests for a field that is declared by its name. A record or an unknown value names no field. */
+export const namesField: FieldTest = (fields, name, payload, path) =>
+  path.length === 0
+    ? child(fields, name).length > 0
+    : matchAt(fields, name, payload, path.slice(0, -1)).some((one) =>
+      isContainer(one) && one.entries.has(path.at(-1)!.key)
+    )
+
+/** Tests for a field that a sender could set, if only as the key of a record or as a part of an unknown value. */
+export const allowsField: FieldTest = (fields, name, payload, path) => matchAt(fields, name, payload, path).length > 0
 
 export class DeclaredFields {
   readonly #schemas: ReadonlyMap<string, PayloadSchema | undefined>
+  readonly #isPartial: (schema: object) => boolean
   #mask: Mask | undefined
   #checksum: number | undefined
 
-  /** A schema is `undefined` for a message or an action that has no payload. */
-  constructor(schemas: Iterable<readonly [name: string, schema: Schema.Constraint | undefined]>) {
+  /**
+   * A schema is `undefined` for a message or an action that has no payload. `isPartial` says whether a schema may declare
+   * only some of the fields that its own release sends.
+   */
+  constructor(
+    schemas: Iterable<readonly [name: string, schema: Schema.Constraint | undefined]>,
+    isPartial: (schema: object) => boolean = () => false
+  ) {
+    this.#isPartial = isPartial
     this.#schemas = new Map(schemas as Iterable<readonly [string, PayloadSchema | undefined]>)
   }
 
@@ -112,7 +136,8 @@ export class DeclaredFields {
     let found: string | undefined
     visitUnknownFields(getSchemaShape(schema), payload, (path, value, isKept) => {
       if (found !== undefined || value === null || value === undefined) return
-      if (predicate({ path, isAccepted: isKept && declared !== undefined })) found = formatFieldPath(schema, path)
+      const isAccepted = declared !== undefined && (isKept || this.#isPartial(declared))
+      if (predicate({ path, isAccepted })) found = formatFieldPath(schema, path)
     })
     return found
   }

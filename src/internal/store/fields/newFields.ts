@@ -11,7 +11,8 @@
  * 2. It is removed if a row has it that was a week old when the receiver started in this process. A release that removes
  *    the last added field returns to earlier schemas, and only time tells it from a rollback.
  * 3. It is newer if any other row has it.
- * 4. Otherwise only senders declare it. It is removed if the work is older than the receiver's row, and otherwise newer.
+ * 4. It is removed if this release or an earlier one could send it without naming it, for example as the key of a record.
+ * 5. Otherwise only senders declare it. It is removed if the work is older than the receiver's row, and otherwise newer.
  *
  * Work without an undeclared field reads nothing. If the rows are lost, the fields of the manifest count as removed.
  */
@@ -29,7 +30,7 @@ import { isIntact, type Rows } from "../table/rows.ts"
 import * as Value from "../table/value.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isRunTwice } from "../transaction/strictMode.ts"
-import { type DeclaredFields, namesField, type UndeclaredField } from "./declaredFields.ts"
+import { allowsField, type DeclaredFields, namesField, type UndeclaredField } from "./declaredFields.ts"
 
 /** The time for which a return to earlier schemas counts as a rollback. */
 const ROLLBACK_MILLIS = 7 * 24 * 3_600_000
@@ -90,7 +91,8 @@ export class FieldHistory {
   constructor(declared: DeclaredFields, own: FieldsRow, others: ReadonlyArray<FieldsRow>, startMillis: number) {
     this.sinceMillis = own.millis
     this.#declared = declared
-    this.#removed.push(own.fields)
+    // A stored mask has a limited depth, and that of the schemas has none.
+    this.#removed.push(declared.mask, own.fields)
     const removedBefore = Math.max(own.millis, startMillis - ROLLBACK_MILLIS)
     for (const { fields, millis } of others) (millis < removedBefore ? this.#removed : this.#newer).push(fields)
   }
@@ -105,7 +107,11 @@ export class FieldHistory {
   describeNewField({ millis, name, payload }: StoredWork): string | undefined {
     const path = this.#declared.findUndeclared(name, payload, (field) => {
       if (isNamed(this.#removed, name, payload, field)) return false
-      return isNamed(this.#newer, name, payload, field) || (millis >= this.sinceMillis && !field.isAccepted)
+      if (isNamed(this.#newer, name, payload, field)) return true
+      if (field.isAccepted || this.#removed.some((fields) => allowsField(fields, name, payload, field.path))) {
+        return false
+      }
+      return millis >= this.sinceMillis
     })
     if (path === undefined) return undefined
     return `${path === "" ? "the payload" : `the field "${path}"`} ${NEW_FIELD_ADVICE}`
