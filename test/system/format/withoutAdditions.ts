@@ -1,6 +1,6 @@
 /**
  * Removes from what the library writes the additions that keep the format's number: the rows of new tables, and the
- * trailing fields of four kinds of value. What remains must equal the fixture.
+ * new fields of five kinds of value. What remains must equal the fixture.
  */
 import { Effect, Result } from "effect"
 import type { Backend } from "effect-dgen"
@@ -72,7 +72,15 @@ const JOB_NAMES = new Set(
   [...frozenValues("j/job"), Dump.unescape(JOB_VECTOR.exec(read("vectors.txt"))![0])]
     .flatMap((job) => optionalFields(unpack(job)).filter((_, index) => index % 2 === 0))
 )
-const STATE_NAMES = new Set(frozenValues("f/state").flatMap((state) => Object.keys(unpack(state))))
+
+/** For a table whose values are objects. Keeps the fields that some row of the fixture has. */
+const dropNewNames = (table: string) => {
+  const names = new Set(frozenValues(table).flatMap((value) => Object.keys(unpack(value) ?? {})))
+  return (bytes: Uint8Array) =>
+    rewrite(bytes, (value) => Object.fromEntries(Object.entries(value).filter(([name]) => names.has(name))))
+}
+
+const HISTORY_TABLES = [...frozen.keys()].filter((table) => table?.startsWith("history/")) as Array<string>
 
 const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
   "s/header": (bytes) =>
@@ -85,8 +93,8 @@ const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
       ...job.slice(0, FIELDS.job[1] - 1),
       optionalFields(job).filter((_, index, all) => JOB_NAMES.has(all[index - index % 2]))
     ]),
-  "f/state": (bytes) =>
-    rewrite(bytes, (state) => Object.fromEntries(Object.entries(state).filter(([name]) => STATE_NAMES.has(name))))
+  "f/state": dropNewNames("f/state"),
+  ...Object.fromEntries(HISTORY_TABLES.map((table) => [table, dropNewNames(table)]))
 }
 
 export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
