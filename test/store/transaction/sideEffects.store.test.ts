@@ -1,6 +1,6 @@
 /** The body of `Tenant.transact` runs again after a conflict, so its side effects are refused before they start. */
 import { assert, it } from "@effect/vitest"
-import { Cause, Clock, Deferred, Effect, Exit, Fiber, Latch, Layer, Schema, type Scope, Tracer } from "effect"
+import { Cache, Cause, Clock, Deferred, Effect, Exit, Fiber, Latch, Layer, Schema, type Scope, Tracer } from "effect"
 import { type Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { DurableDeferred, Workflow } from "effect/workflow"
@@ -92,6 +92,22 @@ storeSuite((store, backend) => {
     for (const body of [Order.executionId({ id: "a" }), token]) {
       assert.match((yield* refusalOf(body)).message, /executionId and DurableDeferred.tokenFromPayload/)
     }
+  })
+
+  test("a cache does not keep the refusal of its lookup for later callers", function*(charge, charges) {
+    const cache = yield* Cache.make<string, unknown>({ capacity: 1, lookup: () => charge })
+    const lookups = [Cache.get(cache, "rate"), yield* Effect.cached(charge)]
+    for (const lookup of lookups) {
+      const handlers = {
+        Add: () => Effect.as(lookup, DgenServer.reply(1, 1)),
+        Note: () => DgenServer.noReply(0)
+      }
+      const impure = Counter.behaviour({ init: Effect.succeed(0), handlers })
+      yield* Effect.provide(refusalOf(lookup), captureLogs().layer)
+      assert.isTrue(Exit.hasDies(yield* Effect.exit(transact(impure.callTx("Add", undefined, { tuid: [1] })))))
+      yield* lookup
+    }
+    assert.lengthOf(charges, 2)
   })
 
   test("a client's operation or another transaction in a transaction is refused, and has no effect", function*() {

@@ -8,8 +8,10 @@
  * 2. The application's own hook sees every primitive that is evaluated.
  * 3. If guarded code provides another tracer, that one is guarded before the fiber's next operation.
  */
+import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import { constTrue } from "effect/Function"
 import * as Tracer from "effect/Tracer"
@@ -53,3 +55,10 @@ export const withAsyncGuard = (
 
 /** Returns the tracer that `withAsyncGuard` has wrapped. Returns any other tracer unchanged. */
 export const withoutAsyncGuard = (tracer: GuardTracer): Tracer.Tracer => tracer[UNGUARDED] ?? tracer
+
+/**
+ * Ends refused code with a defect. The cause also has an interruption, because a `Cache` or `Effect.cached` would keep
+ * a plain defect, and return it to later callers outside the guard.
+ */
+export const dieRefused = (defect: unknown): Effect.Effect<never> =>
+  Exit.failCause(Cause.combine(Cause.die(defect), Cause.interrupt()))

@@ -6,7 +6,7 @@
  * Owner: the transaction. Each run of the body has its own `BodyGuard`.
  *
  * 1. A side effect is refused before it starts. The first refusal is the result of the body, whichever fiber it hits and
- *    whoever catches it, so nothing is committed.
+ *    whoever catches it, so nothing is committed. That includes the refusal of a handler that the body calls.
  * 2. A fiber that the body has just forked starts before the body ends. Otherwise its promise would be refused only on
  *    stores whose reads give it the time to start.
  * 3. Nothing is refused after the body has ended. A fiber that outlives the body waits with its side effect until the
@@ -21,7 +21,7 @@ import type * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import * as Schema from "effect/Schema"
 import * as Tracer from "effect/Tracer"
-import { withAsyncGuard, withoutAsyncGuard } from "../../base/runtime/asyncGuard.ts"
+import { dieRefused, withAsyncGuard, withoutAsyncGuard } from "../../base/runtime/asyncGuard.ts"
 import { shareScheduler } from "../../base/scheduling/scheduler.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "./attempt/attempt.ts"
@@ -45,7 +45,7 @@ export class SideEffectRefused extends Schema.TaggedError<SideEffectRefused>("ef
       "Nothing was written. Run it before or after the transaction"
     return this.operation === undefined
       ? `Tenant.transact: a promise or a callback ${consequence}, or add a job for it. A workflow's executionId and ` +
-        "DurableDeferred.tokenFromPayload are promises too, so compute them before the transaction"
+        "DurableDeferred.tokenFromPayload are promises too, and Effect.request is a callback, so run them before the transaction"
       : `Tenant.transact: ${this.operation} ${consequence}, or use a transaction effect, such as castTx, callTx or stateTx`
   }
 }
@@ -55,6 +55,14 @@ const ORIGINAL_CLOCK = Symbol.for("effect-dgen/unguarded clock")
 interface BodyClock extends Clock.Clock {
   readonly [ORIGINAL_CLOCK]?: Clock.Clock
 }
+
+const REFUSE = Symbol.for("effect-dgen/refuse body")
+
+type GuardOfBody = OperationGuard & { [REFUSE]?: (defect: Error) => void }
+
+/** Makes `defect` the result of the body that has `context`, because a handler that the body has called was refused. */
+export const refuseBody = (context: Context.Context<never>, defect: Error): void =>
+  (Context.get(context, OperationGuard) as GuardOfBody | undefined)?.[REFUSE]?.(defect)
 
 /** Returns the context without the guard of a body. */
 export const leaveBody = <R>(context: Context.Context<R>): Context.Context<R> => {
@@ -92,7 +100,7 @@ interface Outcome {
 class BodyGuard {
   readonly #root: Fiber.Fiber<unknown, unknown>
   readonly #outcome: Outcome
-  #refusal: SideEffectRefused | undefined
+  #refusal: Error | undefined
   #hasEnded = false
 
   constructor(root: Fiber.Fiber<unknown, unknown>, outcome: Outcome) {
@@ -104,7 +112,8 @@ class BodyGuard {
     tx.onCommit.push(() => {
       this.#outcome.committedRun = this
     })
-    const guard: OperationGuard = (operation, effect) => this.#intercept(operation, effect)
+    const guard: GuardOfBody = (operation, effect) => this.#intercept(operation, effect)
+    guard[REFUSE] = (defect) => this.#refusal ??= defect
     const tracer = withAsyncGuard(
       this.#root.getRef(Tracer.Tracer),
       (wait) => this.#intercept(undefined, wait),
@@ -135,7 +144,7 @@ class BodyGuard {
       if (this.#hasEnded) return this.#runIfCommitted(effect)
       const isFirst = this.#refusal === undefined
       this.#refusal ??= new SideEffectRefused(operation === undefined ? {} : { operation })
-      const die = Effect.die(this.#refusal)
+      const die = dieRefused(this.#refusal)
       // The body may be waiting for something that this fiber would have completed, and then never reports the refusal.
       return isFirst && fiber !== this.#root
         ? Effect.andThen(logError("a fiber that a transaction has forked was refused", this.#refusal), die)

@@ -41,7 +41,8 @@ storeSuite((name, backend) => {
         messages: { Add: DgenServer.call({ success: Schema.Int, transactional: true }), Crash: DgenServer.call() }
       }) {}
       const box = Box.behaviour({
-        init: Effect.sync(() => ({ count: Uint8Array.of(0) })),
+        // The array is too large to be compared after each handler.
+        init: Effect.sync(() => ({ count: new Uint8Array(100_001) })),
         handlers: {
           Add: (_, { count }) => DgenServer.reply(count[0]! + 1, { count: count.map((n) => n + 1) }),
           Crash: (_, state) => Effect.die(state.count[0] = 50)
@@ -159,7 +160,7 @@ storeSuite((name, backend) => {
       scripts.crash = Effect.andThen(write, Effect.die(new Error("on purpose")))
       scripts.impure = Effect.andThen(write, Effect.promise(async () => {}))
       scripts.undeclared = Effect.andThen(write, Effect.fail("undeclared" as never))
-      for (const [script, text] of Object.entries({ crash: "on purpose", impure: "waited", undeclared: "schema" })) {
+      for (const [script, text] of Object.entries({ crash: "on purpose", undeclared: "schema" })) {
         const [exit] = yield* transact(Effect.all(
           [Effect.exit(account.callTx("Run", script, at("a"))), Transaction.get(["other"])],
           { concurrency: "unbounded" }
@@ -167,6 +168,10 @@ storeSuite((name, backend) => {
         assert.isTrue(Exit.hasDies(exit))
         assert.include(defectOf(exit), text)
       }
+      // Like the refusal of the body's own promise, that of its callee's cannot be caught.
+      const caught = Effect.andThen(write, Effect.exit(account.callTx("Run", "impure", at("a"))))
+      assert.include(defectOf(yield* Effect.exit(transact(caught))), "waited")
+      assert.isUndefined(yield* transact(Transaction.get(["k"])))
       assert.deepStrictEqual(yield* serverRows, [])
     })
 

@@ -38,7 +38,7 @@ import * as Tracer from "effect/Tracer"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import { TransactionTooOld } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
-import { withAsyncGuard } from "../../../base/runtime/asyncGuard.ts"
+import { dieRefused, withAsyncGuard } from "../../../base/runtime/asyncGuard.ts"
 import { evaluateEager } from "../../../base/runtime/eager.ts"
 import { optionalReference } from "../../../base/runtime/optionalReference.ts"
 import { seededRandom } from "../../../base/runtime/seededRandom.ts"
@@ -292,7 +292,7 @@ export class HandlerInvoker {
     const outer = this.#outer
     const source = identitiesOf(this.#tx)
     const annotations = { ...Context.get(outer, References.CurrentLogAnnotations), ...serverIdentity(this.server) }
-    const refuse = (operation?: string) => Effect.die(this.#refuse(run, this.#impureError(operation)))
+    const refuse = (operation?: string) => dieRefused(this.#refuse(run, this.#impureError(operation)))
     const services = telemetrySettings(outer)
       .set(CurrentAttempt.key, this.#tx)
       .set(CurrentInvoker.key, this)

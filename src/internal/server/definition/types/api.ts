@@ -398,7 +398,8 @@ export interface Behaviour<Self, E = never> {
    *
    * The call commits with the transaction, and later calls of the transaction see it. If it fails, with its declared
    * error or a `CallTxError`, only its own writes are undone. A crash of the handler, an invalid argument and a call to a
-   * server whose handler is running in the same transaction are defects.
+   * server whose handler is running in the same transaction are defects. After `ImpureHandler`, `Tenant.transact` commits
+   * nothing, even if its effect catches that defect.
    *
    * Transactions that write one server wait for each other. With many or slow ones, or if an attempt takes seconds
    * while a host keeps changing the server, they can fail with a conflict, and calls to that server can time out. Send

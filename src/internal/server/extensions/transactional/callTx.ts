@@ -40,7 +40,7 @@ import { telemetrySettings } from "../../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exclusiveSection } from "../../../store/transaction/attempt/exclusiveSection.ts"
-import { leaveBody } from "../../../store/transaction/bodyGuard.ts"
+import { leaveBody, refuseBody } from "../../../store/transaction/bodyGuard.ts"
 import { abortBody, SPLIT_ADVICE } from "../../../store/transaction/failures.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { type CheckedMessage, checkMessage, identifyMessage, roundTripPayload } from "../../core/client/enqueue.ts"
@@ -55,7 +55,7 @@ import { applyMessages } from "../../core/pipeline/apply.ts"
 import { finishTransaction } from "../../core/pipeline/finish.ts"
 import { type Batch, BatchProgress, type Delivery } from "../../core/pipeline/model.ts"
 import { recordHistory } from "../../core/steps/history.ts"
-import { HandlerCrashed, Locked } from "../../definition/errors/errors.ts"
+import { HandlerCrashed, ImpureHandler, Locked } from "../../definition/errors/errors.ts"
 import { record } from "../../definition/metrics.ts"
 import type { Behaviour, Options } from "../../definition/model.ts"
 import { prefetchHistory } from "../../features/history/storage.ts"
@@ -169,6 +169,9 @@ const runCall = (
     const restore = restoreCurrentServer(tx)
     const reply = Effect.catch(handleCall(server, tx, call, progress), (failure) => {
       if (failure._tag === "ErrorReply") batchWithErrorReply = failure.batch
+      // A calling handler is refused by its invoker.
+      const defect = failure._tag === "Crash" && caller === undefined ? Cause.squash(failure.cause) : undefined
+      if (isInstanceOf(defect, ImpureHandler)) refuseBody(callerContext, defect)
       return toCallerFailure(server, tx, failure)
     })
     return Effect.onExitPrimitive(reply, () => {
