@@ -32,6 +32,7 @@ import { completeTree, insertRows, type NodeRef, parseRows, toJson } from "./rea
 import { decode, makeStoragePlan, type StoragePlan } from "./storagePlan.ts"
 import { type StoredShape, toStoredShape } from "./storedShape.ts"
 import { withoutUndeclared } from "./undeclared.ts"
+import { type WatchedPart, watchUnfrozen } from "./unfrozenParts.ts"
 import { writeValue } from "./write.ts"
 import { clearSubtree, StateWriteSet } from "./writeSet.ts"
 
@@ -134,6 +135,8 @@ export interface StateCodec<A> {
   readonly merge: (base: A, ours: A, theirs: A) => Effect.Effect<Option.Option<A>, StateError>
   /** Returns a value without the properties that the schema does not declare. */
   readonly withoutUndeclared: (value: A) => A
+  /** Returns the parts of a value that cannot be frozen, and are compared with a snapshot instead. */
+  readonly watchUnfrozen: (value: A) => ReadonlyArray<WatchedPart>
 }
 
 /**
@@ -177,7 +180,9 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
     replaceIn,
     merge: (base, ours, theirs) =>
       tryCodec("encode", () => merge(schema, plan, base, ours, theirs, []) as Option.Option<A>),
-    withoutUndeclared: (value) => withoutUndeclared(plan, value) as A
+    withoutUndeclared: (value) => withoutUndeclared(plan, value) as A,
+    // The result of `init` can be invalid, and throw when it is read.
+    watchUnfrozen: (value) => tryOr(() => watchUnfrozen(plan, value), [])
   }
 }
 

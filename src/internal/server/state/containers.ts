@@ -3,6 +3,7 @@
  * `freeze.ts` and `stateCopy.ts` share this list, so that everything which is frozen can also be copied.
  */
 import * as Chunk from "effect/Chunk"
+import * as Exit from "effect/Exit"
 import { memoize } from "effect/Function"
 import * as HashMap from "effect/HashMap"
 import * as HashSet from "effect/HashSet"
@@ -12,7 +13,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { setOwnProperty } from "../../base/encoding/msgpack.ts"
-import { isDate, isMap, isPlainObject, isSet } from "../../base/platform/realms.ts"
+import { isBytes, isDate, isMap, isPlainObject, isSet } from "../../base/platform/realms.ts"
 import { makeStoragePlan, type StoragePlan } from "./storagePlan.ts"
 
 export interface Container<A = any> {
@@ -91,6 +92,11 @@ const RESULT: Container<Result.Result<unknown, unknown>> = {
   withParts: (result, [part]) => Result.isSuccess(result) ? Result.succeed(part) : Result.fail(part)
 }
 
+const SUCCESS: Container<Exit.Success<unknown>> = {
+  partsOf: ({ value }) => [value],
+  withParts: (_, [part]) => Exit.succeed(part) as Exit.Success<unknown>
+}
+
 const HASH_MAP: Container<HashMap.HashMap<unknown, unknown>> = {
   partsOf: flatten,
   withParts: (_, parts) => HashMap.fromIterable(toPairs(parts))
@@ -122,6 +128,7 @@ export const containerOf = (value: object): Container | undefined => {
   if (name === "Set" && isSet(value)) return SET
   if (Option.isOption(value)) return OPTION
   if (Result.isResult(value)) return RESULT
+  if (Exit.isExit(value) && Exit.isSuccess(value)) return SUCCESS
   if (HashMap.isHashMap(value)) return HASH_MAP
   if (HashSet.isHashSet(value)) return HASH_SET
   if (Chunk.isChunk(value)) return CHUNK
@@ -135,7 +142,15 @@ export const copyData = (value: unknown): unknown => {
   return container === undefined ? copyOther(value) : container.withParts(value, container.partsOf(value).map(copyData))
 }
 
-/** Copies a typed array, and returns any other value that is no container unchanged. */
-export const copyOther = (value: object): object =>
+/** Copies a typed array or a `URL`, and returns any other value that is no container unchanged. */
+export const copyOther = (value: object): object => {
+  if (value instanceof URL) return new URL(value)
   // The `slice` of a `Buffer` would share its memory.
-  ArrayBuffer.isView(value) && "slice" in value ? Uint8Array.prototype.slice.call(value as Uint8Array) : value
+  return ArrayBuffer.isView(value) && "slice" in value ? Uint8Array.prototype.slice.call(value as Uint8Array) : value
+}
+
+/** Returns whether a byte array or a `URL` still equals the result of `copyOther`. */
+export const equalsCopy = (value: object, copy: object): boolean =>
+  value instanceof URL
+    ? value.href === (copy as URL).href
+    : isBytes(value) && Buffer.compare(value, copy as Uint8Array) === 0

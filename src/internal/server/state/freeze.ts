@@ -24,13 +24,19 @@ const guardsOf = memoize((mutators: RegExp) =>
   })
 )
 
+/** The objects that were frozen already. A constructor may freeze its instance and not its parts, so each is visited once. */
+const revisited = new WeakSet<object>()
+
 /** Freezes a value and all its parts, and returns it. */
 export const freezeDeep = <A>(value: A): A => {
-  if (typeof value !== "object" || value === null || Object.isFrozen(value)) return value
+  if (typeof value !== "object" || value === null) return value
   const container = containerOf(value)
   if (container === undefined) return value
   const { mutators } = container
-  if (mutators !== undefined) {
+  if (Object.isFrozen(value)) {
+    if (revisited.has(value)) return value
+    revisited.add(value)
+  } else if (mutators !== undefined) {
     if (mutators !== "none") Object.setPrototypeOf(value, guardsOf(mutators)(Object.getPrototypeOf(value)))
     Object.freeze(value)
   }

@@ -7,10 +7,9 @@
  * 2. A write skips only the parts that are the same objects as before. So `restore` replaces each unchanged copy in a
  *    locked handler's result with its original.
  */
-import { equalsBytes } from "../../../Tuple.ts"
 import { isHashMapPart } from "../../base/platform/effectInternals.ts"
-import { isBytes, isPlainObject } from "../../base/platform/realms.ts"
-import { type Container, containerOf, copyOther, emptyLike, STRUCT } from "./containers.ts"
+import { isPlainObject } from "../../base/platform/realms.ts"
+import { type Container, containerOf, copyOther, emptyLike, equalsCopy, STRUCT } from "./containers.ts"
 
 const isObject = (value: unknown): value is Record<string, unknown> => typeof value === "object" && value !== null
 
@@ -68,12 +67,21 @@ export class StateCopy {
 
   #copy(value: unknown, isLazy: boolean): unknown {
     if (!isObject(value)) return value
+    if (!isLazy && Object.getPrototypeOf(value) === Object.prototype) return this.#copyItem(value)
     const container = copiedAs(value)
     let copy: object
     if (container === undefined) copy = copyOther(value)
     else if (container === STRUCT && (isLazy || isHashMapPart(value))) copy = this.#copyLazily(value)
     else copy = container.withParts(value, container.partsOf(value).map((part) => this.#copy(part, false)))
     if (copy !== value) this.#originals.set(copy, value)
+    return copy
+  }
+
+  /** Most items of a long list are plain objects, for which a spread is several times faster than `withParts`. */
+  #copyItem(item: Record<string, unknown>): object {
+    const copy = { ...item }
+    for (const key in copy) if (isObject(copy[key])) copy[key] = this.#copy(copy[key], false)
+    this.#originals.set(copy, item)
     return copy
   }
 
@@ -105,9 +113,7 @@ export class StateCopy {
     if (original !== value && isPlainObject(value) && hasSameFields(value, original)) return original
     if (restored.has(value)) return restored.get(value)
     const container = copiedAs(value)
-    if (container === undefined) {
-      return isBytes(value) && equalsBytes(value, original as Uint8Array) ? original : value
-    }
+    if (container === undefined) return equalsCopy(original, value) ? original : value
     // What an SDK adds can refer to itself.
     restored.set(value, value)
     const parts = container.partsOf(value).map((part) => this.#restore(part, restored))

@@ -1,6 +1,6 @@
 /** A change of a state in place would be lost. So a pure handler gets a frozen state, and a side effect gets a copy. */
 import { assert, describe } from "@effect/vitest"
-import { BigDecimal, Chunk, DateTime, Effect, HashMap, Layer, Option, Redacted, Schema } from "effect"
+import { BigDecimal, Chunk, DateTime, Effect, Exit, HashMap, Layer, Option, Redacted, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
 import { inspect } from "node:util"
 import { countWork } from "../../../support/countWork.ts"
@@ -17,6 +17,14 @@ class Line extends Schema.Class<Line>("Line")({ cents: Schema.Int }) {
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 
+/** A class that freezes itself, but not its parts. */
+class Receipt extends Schema.Class<Receipt>("Receipt")({ item: Item }) {
+  constructor(props: { readonly item: typeof Item.Type }, options?: Schema.MakeOptions) {
+    super(props, options)
+    Object.freeze(this)
+  }
+}
+
 const State = Schema.Struct({
   count: Schema.Int,
   order: Schema.Struct({ id: Schema.String, note: Schema.optionalKey(Schema.String) }),
@@ -32,6 +40,10 @@ const State = Schema.Struct({
   secret: Schema.Redacted(Item),
   byId: StateCodec.components(Schema.HashMap(Schema.String, Item)),
   json: Schema.Json,
+  receipt: Receipt,
+  exit: Schema.Exit(Item, Schema.String, Schema.Defect()),
+  flags: Schema.Option(Schema.Uint8Array),
+  link: Schema.URL,
   price: Schema.BigDecimal,
   at: Schema.DateTimeUtc
 })
@@ -55,6 +67,10 @@ const makeState = (size = 2): typeof State.Type => {
     secret: Redacted.make(item(0)),
     byId: HashMap.fromIterable(items.map(({ id }) => [id, item(id)])),
     json: { list: [1] },
+    receipt: new Receipt({ item: item(0) }),
+    exit: Exit.succeed(item(0)),
+    flags: Option.some(Uint8Array.of(0)),
+    link: new URL("https://example.com/"),
     price: BigDecimal.fromStringUnsafe("1.5"),
     at: DateTime.makeUnsafe(0)
   }
@@ -79,13 +95,17 @@ const MUTATIONS: Record<string, (state: any) => unknown> = {
   "an element of a Chunk": (state) => Chunk.headUnsafe<any>(state.chunk).n++,
   "a redacted value": (state) => Redacted.value<any>(state.secret).n++,
   "a value of a HashMap": (state) => HashMap.getUnsafe(state.byId as HashMap.HashMap<string, any>, "1").n++,
-  "JSON": (state) => state.json.list.push(2)
+  "JSON": (state) => state.json.list.push(2),
+  "a part of a class that freezes itself": (state) => state.receipt.item.n++,
+  "the value of an Exit": (state) => state.exit.value.n++,
+  "a byte": (state) => state.flags.value[0]++,
+  "a URL": (state) => state.link.searchParams.set("page", "2")
 }
 
 class Shop extends DgenServer.Service<Shop>()("Shop", {
   state: State,
   messages: {
-    Pure: DgenServer.call({ payload: Schema.Json }),
+    Pure: DgenServer.call({ payload: Schema.Json, error: Schema.String }),
     Locked: DgenServer.call({ payload: Schema.Json, locks: true }),
     Act: DgenServer.call(),
     Json: DgenServer.call({ success: Schema.Json })
@@ -147,13 +167,23 @@ storeSuite((name, backend) => {
             code.pure = () => DgenServer.reply(undefined, started())
             yield* shop.call("Pure", null)
             code.pure = (state) => (mutate(state), DgenServer.reply(undefined, { ...state, count: 9 }))
-            const { message } = yield* Effect.flip(shop.priorityCall("Pure", null))
+            const message = String(yield* Effect.flip(shop.priorityCall("Pure", null)))
             assert.match(message, /handler of "Pure" was mutated in place.*Return a new state/s, name)
           }
           yield* assertState(started())
         })
       )
     }
+
+    test(
+      "a byte that is changed before a declared error is not seen by the next message",
+      Effect.gen(function*() {
+        const { assertState, code, shop } = yield* startShop("shop")
+        code.pure = (state) => (state.flags.value[0]++, Effect.fail("declined"))
+        assert.propertyVal(yield* Effect.flip(shop.call("Pure", null)), "_tag", "DeadLettered")
+        yield* assertState(started())
+      })
+    )
 
     test(
       "the function of DgenServer.update cannot change its state in place",

@@ -14,7 +14,8 @@ class Tally extends DgenServer.Service<Tally>()("Tally", {
 }) {}
 
 const tally = Tally.behaviour({
-  init: Effect.succeed({ count: Uint8Array.of(0) }),
+  // The array is too large to be compared after each handler.
+  init: Effect.succeed({ count: new Uint8Array(100_001) }),
   handlers: {
     Add: (_, { count }) => DgenServer.reply(count[0]! + 1, { count: count.map((n) => n + 1) }),
     Spoil: (_, state) => Effect.die(state.count[0] = 100)

@@ -98,7 +98,8 @@ storeSuite((name, backend) => {
         messages: { Add: DgenServer.call({ payload: Schema.Boolean, success: Schema.Int, transactional: true }) }
       }) {}
       const box = Box.behaviour({
-        init: Effect.sync(() => ({ count: Uint8Array.of(0) })),
+        // The array is too large to be compared after each handler.
+        init: Effect.sync(() => ({ count: new Uint8Array(100_001) })),
         handlers: {
           Add: (crashes, { count }) =>
             crashes ? Effect.die(count[0] = 50) : DgenServer.reply(count[0]! + 1, { count: count.map((n) => n + 1) })

@@ -51,7 +51,7 @@ import { senderOptions } from "../client/sendSpan.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { type Blockage, findBlockage, findErrorReply } from "./backpressure.ts"
 import type { HandlerInvoker } from "./purity.ts"
-import { detectStateMutation, explainFrozenError } from "./stateChanges.ts"
+import { checkWatchedParts, detectStateMutation, explainFrozenError } from "./stateChanges.ts"
 
 /** A handler failure that must abort the transaction. */
 export class HandlerCrash {
@@ -234,10 +234,11 @@ export const runHandler = (
   const effect = invoker.isTraced
     ? Effect.catchCauseIf(pure, Cause.hasDies, (cause) => Effect.failCause(hideSecrets(cause)))
     : pure
+  const watched = server.codec.watchUnfrozen(state)
   const run = runInstrumented(server, invoker, input, effect, isOfQueue, (handlerSpan) => {
     span = handlerSpan
   })
-  return Effect.matchCauseEffectEager(run, {
+  return Effect.matchCauseEffectEager(checkWatchedParts(server, message.tag, watched, run), {
     onFailure: (cause) => {
       const failure = findErrorReply(message, cause)
       if (failure === undefined) {

@@ -2,8 +2,10 @@
  * Reports a change of the state in place, which would be lost, as `StateChanged`.
  *
  * 1. The state is frozen (`state/freeze.ts`), so the statement that changes it throws. That error gets an explanation.
- * 2. Byte arrays and the instances of most classes cannot be frozen. In strict mode, a state with such parts is compared
- *    with a snapshot taken when it was first passed to a handler, an action or a locked handler.
+ * 2. Byte arrays and the instances of most classes cannot be frozen. Some are compared with a snapshot after each handler
+ *    (`state/unfrozenParts.ts`).
+ * 3. In strict mode, a whole state with such parts is compared with a snapshot taken when it was first passed to a
+ *    handler, an action or a locked handler.
  */
 import * as BigDecimal from "effect/BigDecimal"
 import * as Cause from "effect/Cause"
@@ -16,6 +18,7 @@ import { StrictMode } from "../../../store/transaction/strictMode.ts"
 import { StateChanged } from "../../definition/errors/errors.ts"
 import { containerOf } from "../../state/containers.ts"
 import { isFrozenError } from "../../state/freeze.ts"
+import { undoChanges, type WatchedPart } from "../../state/unfrozenParts.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 
@@ -29,6 +32,23 @@ export const explainFrozenError = (
   if (error === undefined) return cause
   const handler = `the handler of "${tag}"`
   return Cause.die(new StateChanged({ ...serverIdentity(server), handler, problem: error.message, cause: error }))
+}
+
+/** Dies with `StateChanged` if `run` has changed one of the `watched` parts, whatever its own result is. */
+export const checkWatchedParts = <A, E>(
+  server: ServerInstance,
+  tag: string,
+  watched: ReadonlyArray<WatchedPart>,
+  run: Effect.Effect<A, E>
+): Effect.Effect<A, E> => {
+  if (watched.length === 0) return run
+  const handler = `the handler of "${tag}"`
+  const problem = "a Uint8Array or a URL has changed"
+  return Effect.flatMapEager(
+    Effect.exit(run),
+    (exit) =>
+      undoChanges(watched) ? Effect.die(new StateChanged({ ...serverIdentity(server), handler, problem })) : exit
+  )
 }
 
 /**

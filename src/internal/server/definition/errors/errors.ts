@@ -337,7 +337,8 @@ export class ImpureHandler extends Schema.TaggedError<ImpureHandler>("effect-dge
  * The defect of a handler that has tried to change its state in place. The state is frozen, because such a change would
  * not be stored. The message counts as crashed, and nothing is committed. `cause` is the error of the statement.
  *
- * In strict mode, it also reports a change of a byte array or of another class that cannot be frozen.
+ * A `Uint8Array` or a `URL` cannot be frozen, so it is compared after the handler, unless it is large or in a collection.
+ * Strict mode compares all parts that cannot be frozen.
  *
  * @since 0.1.0
  * @category errors
@@ -349,7 +350,7 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
   override get message(): string {
     return `${this.server} ${this.tuid}: the state passed to ${this.handler} was mutated in place (${this.problem}). ` +
       "Such a change cannot be stored. Return a new state instead, such as { ...state, items: [...state.items, item] }. " +
-      "Copy an array, a Map, a Set or a Date before you sort or change it"
+      "Copy an array, a Map, a Set, a Date or a URL before you sort or change it"
   }
 }
 
