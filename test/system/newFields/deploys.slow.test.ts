@@ -74,6 +74,17 @@ story("work with a new field waits if only its sender is deployed", function*({ 
 })
 
 story(
+  "work with a new field waits even if its sender is in the old receiver's process",
+  function*({ plain, rich, runsWithin, world }) {
+    const send = Effect.all([Effect.sleep("1 second"), Effect.forkChild(rich.Checkout.execute(withCoupon("b")))])
+    yield* spawn(world, inShop(plain.receivers)(Effect.all([send, sendAll(rich, "a"), Effect.never])))
+    assert.deepStrictEqual(yield* runsWithin("1 minute"), [])
+    yield* deploy(world, rich)
+    assert.deepStrictEqual(yield* runsWithin("2 minutes"), [...each("HALF"), "workflow HALF"])
+  }
+)
+
+story(
   "work with a removed field runs at once, although an old process still sends it",
   function*({ plain, rich, runsWithin, world }) {
     yield* (yield* deploy(world, rich)).kill
