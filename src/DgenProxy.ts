@@ -161,8 +161,9 @@ interface Options<
    * can return an effect that uses the services of the authorization middleware, for example to restrict each user to
    * their own servers. Effect's HTTP router limits an address to 100 characters, unless you raise `maxParamLength`.
    *
-   * In a URL, an address must be written as the schema encodes it, such as `7` and not `07`. Any other spelling fails with
-   * `InvalidTuid` (status 400). A public group requires that only of numbers.
+   * In a URL, a number must be written as the schema encodes it, such as `7` and not `07`. Any other spelling fails with
+   * `InvalidTuid` (status 400). If another kind of address is not written as the schema encodes it, such as `Ada` for a
+   * schema that lower-cases, `authorization` runs for both spellings and must admit both.
    */
   readonly tuid: {
     readonly schema: Address

@@ -33,10 +33,11 @@ import {
 } from "./internal/adapters/proxy/server/events.ts"
 import { forward, type IncomingRequest, type Serving } from "./internal/adapters/proxy/server/forward.ts"
 import { httpMiddleware, originMiddleware } from "./internal/adapters/proxy/server/httpMiddleware.ts"
+import { runOnce } from "./internal/adapters/proxy/server/repetition.ts"
 import { rpcMiddleware } from "./internal/adapters/proxy/server/rpcMiddleware.ts"
 import { withShutdownSignal } from "./internal/adapters/proxy/server/shutdown.ts"
-import { requireOneSpelling } from "./internal/adapters/proxy/server/spelling.ts"
-import { CurrentAdmission, subscribe } from "./internal/adapters/proxy/server/subscriptions.ts"
+import { checkingSpelling } from "./internal/adapters/proxy/server/spelling.ts"
+import { subscribe } from "./internal/adapters/proxy/server/subscriptions.ts"
 import { toRpcStream, toServerSentEvents } from "./internal/adapters/proxy/server/transports.ts"
 import { compileViews, openView, readView, requireSameViews } from "./internal/adapters/proxy/server/views.ts"
 import { throwIfUnknownOption } from "./internal/base/options/unknownOptions.ts"
@@ -106,7 +107,8 @@ type HttpEvents<Endpoints, Event> = Endpoints extends { readonly identifier: "ev
 
 /**
  * Runs a step of an authorization middleware only once per request. The middleware of a subscription runs twice, so that it
- * misses no revocation. Its second run gets the first result of the step with this `name`.
+ * misses no revocation. It also runs again if the URL does not spell the address as its schema encodes it. A later run
+ * gets the first result of the step with this `name`.
  *
  * Use it to redeem a one-time ticket or to charge a rate limit. Keep the check of the user's access outside it.
  *
@@ -137,11 +139,7 @@ type HttpEvents<Endpoints, Event> = Endpoints extends { readonly identifier: "ev
  * @category combinators
  */
 export const oncePerRequest = <A, E, R>(name: string, step: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  CurrentAdmission.use((admission) => {
-    const isSecondRun = admission?.read !== undefined
-    if (isSecondRun && admission.results.has(name)) return Effect.succeed(admission.results.get(name) as A)
-    return Effect.tap(step, (result) => Effect.sync(() => admission?.results.set(name, result)))
-  })
+  runOnce(name, step)
 
 /** A procedure or an endpoint. */
 interface Annotated {
@@ -367,7 +365,7 @@ export const layerHttpApi = <
         }
         if (exposure.view !== undefined) declared.add(exposure.tag)
         if (exposure.event !== undefined) hasEvents = true
-        const checkSpelling = requireOneSpelling(endpoint, exposure)
+        const checkSpelling = checkingSpelling(endpoint, exposure)
         handlers = handlers.handle(endpoint.identifier, ({ params, payload, query, request: { headers } }: any) => {
           const cursor = cursorOfHttpRequest(headers, query)
           const incoming = {
@@ -378,8 +376,8 @@ export const layerHttpApi = <
             from: query?.from,
             headers
           }
-          return Effect.flatMap(
-            checkSpelling(params.tuid),
+          return checkSpelling(
+            params.tuid,
             () => handle(serving, exposure, incoming, functions, toServerSentEvents) as Effect.Effect<unknown, unknown>
           )
         })

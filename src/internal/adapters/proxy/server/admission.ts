@@ -13,6 +13,7 @@
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { type Exposure, OriginGuard } from "../definition/options.ts"
+import { runAndRepeat } from "./repetition.ts"
 import { type Admission, CurrentAdmission } from "./subscriptions.ts"
 
 /** Runs `handler`, which includes the request's authorization: twice for a subscription, and otherwise once. */
@@ -26,10 +27,9 @@ export const admit = <A, E, R>(
   const isPublic = middlewares.size === (middlewares.has(OriginGuard) ? 2 : 1)
   if (kind !== "subscription" || isPublic) return handler
   return Effect.flatMap(Effect.scope, (scope) => {
-    const admission: Admission = { scope, results: new Map() }
+    const admission: Admission = { scope }
     const pass = Effect.provideService(handler, CurrentAdmission, admission)
     // The first pass sets `read` if it reaches the handler. Otherwise a middleware has answered the request itself.
-    const isAnswered = () => admission.read === undefined
-    return Effect.filterOrElse(Effect.scoped(pass), isAnswered, () => pass)
+    return runAndRepeat(Effect.scoped(pass), () => admission.read && pass)
   })
 }

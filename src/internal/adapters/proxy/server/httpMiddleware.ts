@@ -31,6 +31,7 @@ import { Exposed, type Exposure } from "../definition/options.ts"
 import { admit } from "./admission.ts"
 import { requireAllowedOrigin } from "./origins.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
+import { authorizeBothSpellings } from "./spelling.ts"
 
 /** `Retry-After` in seconds. A full queue or an unavailable store usually recovers within this time. */
 const RETRY_AFTER_SECONDS = 1
@@ -117,13 +118,16 @@ export const httpMiddleware = <A, E, R>(
   })
 }
 
-/** The implementation of `OriginGuard`. */
+/** The implementation of `OriginGuard`, whose handler includes the authorization of every endpoint. */
 export const originMiddleware = <A, E, R>(
   handler: Effect.Effect<A, E, R>,
   { endpoint }: { readonly endpoint: HttpApiEndpoint.Top }
 ) => {
   const exposure = Context.getUnsafe(endpoint.annotations as Context.Context<Exposed>, Exposed)
-  return requireAllowedOrigin(exposure).pipe(Effect.tapError(() => forbidCaching), Effect.andThen(handler))
+  return requireAllowedOrigin(exposure).pipe(
+    Effect.tapError(() => forbidCaching),
+    Effect.andThen(authorizeBothSpellings(exposure, handler))
+  )
 }
 
 /** A response depends on the user, so no cache may store it. A stream has set the header itself. */

@@ -103,8 +103,6 @@ export type Subscription = Effect.Effect<Pull.Pull<NonEmptyReadonlyArray<Element
 export interface Admission {
   /** The request's scope, which outlives the first pass. */
   readonly scope: Scope.Scope
-  /** The results of `DgenProxyServer.oncePerRequest`, by name. */
-  readonly results: Map<string, unknown>
   /** Reads the next batch. The first pass sets it. */
   read?: Effect.Effect<Batch, unknown>
 }
