@@ -36,7 +36,6 @@ const UNNAMED: Record<Exclude<MutationName, Dashboard.Operation> | Exclude<Dashb
   "audit.setRetention": true,
   "durableActions.remove": true,
   "durableActions.requeue": true,
-  "servers.clearDroppedCasts": true,
   "servers.purge": true
 }
 

@@ -287,6 +287,62 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
+    "the overview says what to do about dropped casts, and an operator clears that problem there",
+    Effect.gen(function*() {
+      yield* Layer.build(cartHostLayer)
+      const cart = yield* Cart.client({ tuid: ["cart", 1] })
+      for (const note of ["paid", "shipped"]) yield* cart.cast("Add", { note }, { idempotencyKey: "order-1" })
+      yield* until(Admin.tenants.problems(), ({ items }) => items.length > 0)
+      const { consoleMessages, page } = yield* openPage()
+      const problems = page.getByRole("region", { name: "Problems" })
+      yield* browse(async () => {
+        await problems.getByText(/give each message its own key/).waitFor()
+        await button(page, "Clear the dropped casts of Cart").click()
+        await clickDialogButton(page, "Clear")
+        await page.getByText("Cleared the count of 1 dropped cast.").waitFor()
+        await problems.getByText(/^None found/).waitFor()
+      })
+      assert.deepStrictEqual(consoleMessages, [])
+    })
+  )
+
+  browserTest(
+    "Requeue all on one kind of dead durable action runs all dead actions of the definition in their order",
+    Effect.gen(function*() {
+      const action = DgenServer.durable({ payload: Schema.Int, maxAttempts: 1 })
+      class Seat extends DgenServer.Service<Seat>()("Seat", {
+        hosted: true,
+        state: Schema.Int,
+        messages: { Toggle: DgenServer.call() },
+        actions: { Grant: action, Revoke: action }
+      }) {}
+      const actions = [Seat.action("Grant", 0), Seat.action("Revoke", 1), Seat.action("Grant", 2)]
+      const behaviour = Seat.behaviour({
+        init: Effect.succeed(0),
+        handlers: { Toggle: (_, state) => DgenServer.reply(undefined, state, actions) }
+      })
+      let isDown = true
+      const received: Array<number> = []
+      const send = (number: number) => isDown ? Effect.fail("down") : Effect.sync(() => void received.push(number))
+      yield* Layer.build(Layer.provide(Seat.layerHost(behaviour), Seat.layerActions({ Grant: send, Revoke: send })))
+      yield* (yield* Seat.client({ tuid: ["hamlet"] })).call("Toggle")
+      yield* until(Tenant.transact(Admin.durableActions.counts(Seat)), ({ dead }) => dead === 3)
+      isDown = false
+      const { consoleMessages, navigate, page } = yield* openPage()
+      yield* navigate(`jobs?type=${encodeURIComponent(`["effect-dgen/durable","Seat","Revoke"]`)}&state=dead`)
+      yield* browse(async () => {
+        await button(page, "Requeue all").click()
+        await page.getByRole("dialog").getByText(/^This requeues 3 durable actions/).waitFor()
+        await clickDialogButton(page, "Requeue all")
+        await page.getByText("Requeued 3 durable actions.").waitFor()
+      })
+      yield* until(Effect.sync(() => received.length), (count) => count === 3)
+      assert.deepStrictEqual(received, [0, 1, 2])
+      assert.deepStrictEqual(consoleMessages, [])
+    })
+  )
+
+  browserTest(
     "the page requeues a dead letter only after confirmation",
     Effect.gen(function*() {
       yield* seedShop()

@@ -20,5 +20,5 @@ export const droppedCastProblems = (
       remedy:
         "Search the log for \"already used for a different message\", which names each server and key. Make the " +
         "sender give each message its own key. If a dropped cast was not a retry, send it again with a new key. Then " +
-        "run `servers clear-dropped-casts`."
+        "use `servers clear-dropped-casts`."
     }])

@@ -233,8 +233,6 @@ export const serverOperations = {
   clearDroppedCasts: Operation.mutation("servers.clearDroppedCasts", {
     description: "Reset a definition's count of dropped casts, which ends the problem droppedCasts",
     arguments: [["definition", Input.definition]],
-    // The dashboard has no page for a definition.
-    hasNoEndpoint: true,
     run: ({ definition }) =>
       withAttempt((tx) => Effect.flatMap(requireDefinition(tx, definition), () => clearDroppedCasts(tx, definition))),
     report: (count) => `Cleared the count of ${plural(count, "dropped cast")}.`

@@ -34,6 +34,7 @@ const CONTROLS = new Map([
   ["messages remove", "Remove"],
   ["jobs requeue", "Requeue"],
   ["jobs remove", "Remove"],
+  ["servers clear-dropped-casts", "Clear"],
   ["servers unlock", "Unlock"],
   ["servers kill", "Kill and delete"],
   ["servers queue", "Queue"],

@@ -5,6 +5,7 @@ import { usePolled } from "../api.ts"
 import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"
 import { exact, plural } from "../format.ts"
 import { describeSubject, jobUrl, SubjectLink, toJobRef } from "../links.tsx"
+import { MutationButton } from "../mutationButton.tsx"
 import { ErrorLine, ProblemBadge, Remedy, toneOf } from "../problems.tsx"
 import { routeUrl } from "../route.ts"
 
@@ -81,6 +82,7 @@ const Group = ({ group, now }: { readonly group: ReadonlyArray<Problems>; readon
 const Row = ({ now, problems }: { readonly problems: Problems; readonly now: number }) => {
   const { description, error, remedy, startedAt, subject } = problems[0]!
   const failing = problems.find(({ _tag }) => _tag === "failingJobs")
+  const dropped = problems.find(({ _tag }) => _tag === "droppedCasts")
   return (
     <div class="problem-row">
       <span class="badges">{problems.map(({ _tag }) => <ProblemBadge key={_tag} tag={_tag} />)}</span>
@@ -89,9 +91,32 @@ const Row = ({ now, problems }: { readonly problems: Problems; readonly now: num
         {failing?.job && [" ", <a key="job" href={jobUrl(toJobRef(failing.job))}>Show the failing job</a>]}
         {/* The store has no page that could say what to do. */}
         {subject._tag === "Store" ? <Remedy text={remedy} /> : null}
+        {dropped && subject._tag === "Definition" && (
+          <DroppedCasts definition={subject.definition} problem={dropped} isDescribed={dropped === problems[0]} />
+        )}
         {error === undefined ? null : <ErrorLine label="Last error" text={error} />}
       </div>
       <span class="muted">{startedAt === undefined ? null : <RelativeTime at={startedAt} now={now} />}</span>
     </div>
   )
 }
+
+/** A definition has no page of its own, so its row says what to do, and has the button. */
+const DroppedCasts = ({ definition, isDescribed, problem }: {
+  readonly definition: string
+  readonly problem: TenantProblem
+  readonly isDescribed: boolean
+}) => (
+  <>
+    {isDescribed ? null : <p class="muted">{problem.description}</p>}
+    <Remedy text={problem.remedy} />
+    <MutationButton
+      verb="Clear"
+      object={`the dropped casts of ${definition}`}
+      question={`Clear the count of the dropped casts of ${definition}?`}
+      body={{ operation: "servers.clearDroppedCasts", definition }}
+    >
+      The problem ends until a server of <code>{definition}</code> drops another cast. No dropped cast is sent again.
+    </MutationButton>
+  </>
+)
