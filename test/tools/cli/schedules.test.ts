@@ -28,7 +28,7 @@ for (const [type, name, tenant] of NAMES) {
       )
       const { offsetClock, set } = yield* Clock.clockWith((clock) => Effect.succeed(setClock(clock)))
       set.aheadMillis = -Duration.toMillis("3 days")
-      yield* Tenant.transact(Admin.schedules.list()).pipe(
+      yield* Tenant.transact(Admin.schedules.list(type)).pipe(
         Effect.repeat({ until: ({ items }) => items.length > 0, schedule: Schedule.spaced(10) }),
         withSchedule,
         Effect.provideService(Clock.Clock, offsetClock)
