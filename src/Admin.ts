@@ -522,7 +522,10 @@ export const jobs: KeyAdmin<Tuple.Element> & {
     options?: ListOptions & { readonly type?: Tuple.Element | undefined }
   ) => Effect.Effect<Page<UnstableShape<JobTypeRow>>, LookupError, Transaction>
 
-  /** Returns a page of the jobs of a type, optionally filtered by state and id prefix, like the type's own `list`. */
+  /**
+   * Returns a page of the jobs of a type, optionally filtered by state and id prefix, like the type's own `list`. A later
+   * `add` of that type in the same transaction is a defect, because the list cannot enforce a limit.
+   */
   readonly list: (
     type: Tuple.Element,
     options?: JobAdmin.JobListOptions

@@ -138,6 +138,8 @@ jobsSuite("counts", ({ live, timed }) => {
         twin.counts,
         Work.list(),
         Work.list({ snapshot: false }),
+        // The tools know only a type that has been used.
+        Effect.andThen(Work.add("first", null), Admin.jobs.list("work")),
         Desk.callTx("Count", undefined, at)
       ]
       for (const read of reads as Array<Step>) {

@@ -43,7 +43,7 @@ export const refuseIfCounted = ({ model, tx }: JobScope): Effect.Effect<never> |
       `${formatJobs(model.type)}: a transaction that has read ${read} cannot add a job of the same type. ` +
         "No job was added. That read causes no conflict, so concurrent transactions would together exceed a limit " +
         "that relies on it. To enforce a limit, follow the recipe \"Limit a customer's unfinished jobs\" in " +
-        `docs/how-to/job-recipes.md. If the result may be out of date, read ${SNAPSHOT_READS[read]} instead`
+        `docs/how-to/job-recipes.md. If the result may be out of date, read the type's ${SNAPSHOT_READS[read]} instead`
     )
   )
 }

@@ -14,6 +14,7 @@ import { JobNotFound } from "../../../jobs/definition/errors.ts"
 import { type State, STATES } from "../../../jobs/definition/layout.ts"
 import { checkId, genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
 import * as Bulk from "../../../jobs/operations/bulk.ts"
+import { forbiddingAdd } from "../../../jobs/operations/countedTypes.ts"
 import { isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import * as Operations from "../../../jobs/operations/operations.ts"
@@ -155,7 +156,8 @@ const listJobs = Effect.fnUntraced(
     const tx = yield* CurrentAttempt
     yield* requireJobType(tx, type)
     const toJobRow = yield* makeToJobRow(tx, type, { values, full })
-    const { cursor, rows, scanned } = yield* Listing.readPage(makeAdminModel(type), options)
+    const model = makeAdminModel(type)
+    const { cursor, rows, scanned } = yield* forbiddingAdd(model, "list", Listing.readPage(model, options))
     const shown = withoutCancelled ? rows.filter(({ row }) => !hasEndedCancelled(row)) : rows
     return { scanned, cursor, items: shown.map(toJobRow) }
   }
