@@ -20,6 +20,7 @@ import { Members } from "../../../server/hosting/membership.ts"
 import { Alarms, readNextAlarms } from "../../../server/storage/alarmIndex.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { leaveBody } from "../../../store/transaction/bodyGuard.ts"
 import { abortBody } from "../../../store/transaction/failures.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import type { InvalidOption } from "../operation/errors.ts"
@@ -168,7 +169,9 @@ export const stats = Effect.fnUntraced(function*(
   const paths = items.flatMap(({ name }) => DEFINITION_SPACES.map((space) => [...Table.Library.name, space, name]))
   // The last range is the whole tenant.
   const ranges = [...paths, []].map((path) => Tuple.range(path, tx.prefix))
-  const sizes = yield* Effect.catch(tx.keyspace.backend.inspection?.sizes(ranges) ?? Effect.undefined, ({ reason }) => {
+  const readSizes = tx.keyspace.backend.inspection?.sizes(ranges) ?? Effect.undefined
+  // The backend's query is a promise, which a transaction would refuse. It only reads, so it may be repeated.
+  const sizes = yield* Effect.catch(Effect.updateContext(readSizes, leaveBody<never>), ({ reason }) => {
     tx.fail(reason)
     return abortBody(tx)
   })
