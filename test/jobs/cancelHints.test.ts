@@ -1,10 +1,9 @@
 /** Tests the retention of cancelled jobs, and that their count survives the writes of a release that knows no cancel. */
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Schema, Stream } from "effect"
-import { Admin, Jobs, MemoryBackend, Tenant, type Transaction } from "effect-dgen"
-import { getModel, withJobScope } from "../../src/internal/jobs/definition/model.ts"
-import { CancelCounts, CancelledJobs } from "../../src/internal/jobs/storage/cancelHints.ts"
+import { Admin, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { jumpTo } from "../support/virtualTime.ts"
+import { asOlderRelease, readHints } from "./cancelHints.ts"
 import { acceptNow, harness, openLayer, pass } from "./support.ts"
 
 const { transact } = Tenant
@@ -24,25 +23,7 @@ const ids = (type = Copies) => Effect.map(transact(type.list()), ({ items }) => 
 
 const deadCount = Effect.map(transact(Copies.counts), ({ dead }) => dead)
 
-const scope = withJobScope(getModel(Copies)!, Effect.succeed)
-
-const readHints = Effect.flatMap(
-  scope,
-  ({ keys, tx }) => Effect.all([CancelledJobs.of(keys).range(tx, {}), CancelCounts.of(keys).range(tx, {})])
-)
-
-const entryCount = Effect.map(transact(readHints), ([entries]) => entries.length)
-
-/** Runs an operation, and undoes its changes of the hints. */
-const asOlderRelease = <E>(operation: Effect.Effect<unknown, E, Transaction.Transaction>) =>
-  transact(Effect.gen(function*() {
-    const [entries, counts] = yield* readHints
-    yield* operation
-    const { keys, tx } = yield* scope
-    CancelCounts.of(keys).clear(tx, [])
-    for (const { key } of entries) CancelledJobs.of(keys).set(tx, key!, null)
-    for (const { key, value } of counts) CancelCounts.of(keys).set(tx, key!, value!)
-  }))
+const entryCount = Effect.map(transact(readHints(Copies)), ([entries]) => entries.length)
 
 const assertConsistent = Effect.map(
   Stream.runCollect(Admin.tenants.check()),
@@ -102,12 +83,12 @@ describe("the count of cancelled jobs beside an older release", () => {
       `a revived job that fails is counted as dead among ${count} cancelled jobs, and a worker repairs the hints`,
       Effect.gen(function*() {
         yield* addCancelled(Array.from({ length: count }, (_, id) => id))
-        yield* asOlderRelease(Effect.all([Copies.requeue(0), Copies.remove(count - 1)]))
+        yield* asOlderRelease(Copies, Effect.all([Copies.requeue(0), Copies.remove(count - 1)]))
         yield* failNext()
         assert.strictEqual(yield* deadCount, 1)
         yield* assertConsistent
 
-        yield* Effect.andThen(addDead("dead"), asOlderRelease(Copies.remove("dead")))
+        yield* Effect.andThen(addDead("dead"), asOlderRelease(Copies, Copies.remove("dead")))
         yield* Effect.andThen(worker(), Effect.sleep("1 minute"))
         assert.deepStrictEqual([yield* deadCount, yield* entryCount], [1, count - 2])
         yield* assertConsistent
@@ -118,7 +99,7 @@ describe("the count of cancelled jobs beside an older release", () => {
   live(
     "dead jobs that an older release has removed before the first cancel make no cancelled job count as dead",
     Effect.gen(function*() {
-      yield* Effect.andThen(addDead("dead"), asOlderRelease(Copies.remove("dead")))
+      yield* Effect.andThen(addDead("dead"), asOlderRelease(Copies, Copies.remove("dead")))
       yield* addCancelled(Array.from({ length: 1_001 }, (_, id) => id))
       assert.strictEqual(yield* deadCount, 0)
     })
@@ -128,7 +109,7 @@ describe("the count of cancelled jobs beside an older release", () => {
     "a job that is cancelled again in the millisecond of its stale entry is counted once",
     Effect.gen(function*() {
       yield* addCancelled(["a"])
-      yield* asOlderRelease(Copies.requeue("a"))
+      yield* asOlderRelease(Copies, Copies.requeue("a"))
       yield* transact(Copies.cancel("a"))
       yield* assertConsistent
     })

@@ -9,6 +9,8 @@ import { VIEW_NAMES } from "../../../src/internal/backend/postgres/sql/views.ts"
 import type { ElementRow } from "../../../src/internal/tools/admin/problems/problem.ts"
 import { buildTuple } from "../../base/encoding/tuple/arbitrary.ts"
 import { hex } from "../../base/encoding/tuple/support.ts"
+import { asOlderRelease } from "../../jobs/cancelHints.ts"
+import { acceptNow } from "../../jobs/support.ts"
 import { seed } from "../../support/seed.ts"
 import { run as runCli } from "../../tools/cli/run.ts"
 import {
@@ -89,6 +91,7 @@ const populated = Effect.runPromise(Effect.gen(function*() {
       Reports.add("y".repeat(3_000), SECRET, { priority: 3, concurrencyKey: SECRET }),
       Jobs.make("reminders", { data: Schema.Null }).add(1, null, { delay: "1 hour", concurrencyKey: SECRET }),
       Effect.andThen(Reports.add("cancelled", SECRET), Reports.cancel("cancelled")),
+      Reports.add("not cancelled", "cancel"),
       Transaction.set([SECRET], Uint8Array.of(1))
     ]))
     // A claim holds the paused key, and none follows after the pause has ended.
@@ -210,7 +213,8 @@ describe("the SQL views", () => {
           added_at: millis(job.addedAt),
           scheduled_at: millis(job.scheduledAt),
           ended_at: millis(job.endedAt),
-          data_bytes: job.data.bytes
+          data_bytes: job.data.bytes,
+          is_cancelled: job.isCancelled === true
         }))
       )
       yield* assertView(
@@ -226,6 +230,30 @@ describe("the SQL views", () => {
         }))
       )
     }))
+
+  test("job_counts hides no dead job behind a cancelled one that an older release has requeued or removed", () =>
+    inTenant("shop", "eu")(Effect.gen(function*() {
+      const Copies = Jobs.make("copies", { data: Schema.Null, maxAttempts: 1 })
+      const counts = Effect.map(
+        run("SELECT dead::int, cancelled::int FROM effect_dgen.job_counts WHERE type = 'copies'"),
+        ([{ cancelled, dead }]) => `${dead} dead, ${cancelled} cancelled`
+      )
+      const failNext = Effect.flatMap(acceptNow(Copies), (job) => Tenant.transact(Copies.fail(job!, "broken")))
+      yield* Tenant.transact(
+        Effect.forEach([0, 1, 2, 3, 4], (id) => Effect.andThen(Copies.add(id, null), Copies.cancel(id)))
+      )
+      yield* Tenant.transact(Copies.remove(4))
+      assert.strictEqual(yield* counts, "0 dead, 4 cancelled")
+
+      yield* Effect.andThen(asOlderRelease(Copies, Effect.all([Copies.requeue(0), Copies.remove(1)])), failNext)
+      assert.strictEqual(yield* counts, "1 dead, 2 cancelled")
+
+      // The view cannot tell that this job was not a cancelled one.
+      yield* asOlderRelease(Copies, Copies.remove(0))
+      assert.strictEqual(yield* counts, "1 dead, 1 cancelled")
+      yield* Layer.build(Copies.layerWorker(() => Effect.void))
+      yield* until(counts, (text) => text === "0 dead, 2 cancelled")
+    })))
 
   test("no view shows a payload, a state, an error or another key, and a role with the views cannot read a table", () =>
     Effect.gen(function*() {

@@ -20,6 +20,7 @@
  * 3. The key layouts and field positions below repeat those of the modules that write the rows.
  *    `test/backend/postgres/views.integration.test.ts` compares each view with `Admin`.
  */
+import { packValue } from "../../../base/encoding/codec.ts"
 import { Code } from "../../../base/encoding/tuple/element.ts"
 import { bytesSql, decodeStatements, ZERO } from "./decodeFunctions.ts"
 import {
@@ -89,18 +90,23 @@ const deadLettersQuery = (schema: string): string => {
 /**
  * Builds the view `jobs`. `c` is the job, and `f.n` has the fields of its row (`jobs/storage/row.ts`): 2 is the state,
  * 4 the priority, 5 the due time, 8 the attempts, 10 and 11 when it was added and ended, and 14 the size of its data.
+ * `o.v` is field 17, which lists the names and values of the optional fields, among them `cancel`.
  */
 const jobsQuery = (schema: string): string => {
-  const { children, count, fields, names, time } = makeBuilders(schema)
+  const { children, count, fields, names, once, time } = makeBuilders(schema)
   const priority = count("f.n[4]")
+  const hasCancel = (value: string) => `position(${bytesSql([...packValue("cancel"), ...packValue(value)])} IN o.v) > 0`
   const endedAt = `CASE WHEN f.state IN ('finished', 'dead') THEN ${time("f.n[11]")} END`
   const stateNames = JOB_STATES.map((state, n) => `WHEN ${n} THEN '${state}'`).join(" ")
   return `SELECT t.tenant, n.name AS type, c.name AS id, f.state, ${priority} AS priority, ` +
     `${count("f.n[8]")} AS attempts,
         ${time("f.n[10]")} AS added_at, ${time("f.n[5]")} AS scheduled_at,
-        ${endedAt} AS ended_at, ${count("f.n[14]")} AS data_bytes
+        ${endedAt} AS ended_at, ${count("f.n[14]")} AS data_bytes, (${hasCancel("job")} OR ${
+      hasCancel("run")
+    }) IS TRUE AS is_cancelled
       FROM ${names("j")}, ${children(key("n.prefix", "job"))} c, LATERAL (SELECT g.numbers AS n,
-        CASE g.numbers[2] ${stateNames} END AS state FROM ${fields("c.value", 14)} g) f WHERE NOT ${IS_WORKFLOW}`
+        CASE g.numbers[2] ${stateNames} END AS state FROM ${fields("c.value", 14)} g) f,
+        ${once(`(${fields("c.value", 17)}).rest`)} o WHERE NOT ${IS_WORKFLOW}`
 }
 
 /**
