@@ -803,20 +803,25 @@ export const durableActions: DurableActions.DurableActionsByName & {
    * Moves a dead action to the end of its server's outbox and resets its attempts.
    *
    * Fails with `NameNotFound` if no dead action has this id, and with `InvalidOption` if the stored action is
-   * too damaged to identify its server.
+   * too damaged to identify its server. Without `force`, it also fails with `InvalidOption` for an action that has been
+   * dead for over 30 days.
    */
   readonly requeue: <Actions>(
     definition: DefinitionWithDurableActions<Actions>,
-    id: string
+    id: string,
+    options?: Pick<JobAdmin.RequeueJobOptions, "force">
   ) => Effect.Effect<void, InvalidOption | NameNotFound, Transaction>
 
   /**
    * Requeues all dead actions and returns their number. Runs its own transactions.
    *
    * The actions of each server run in the order in which they were requested, after that server's waiting actions.
+   * Without `force`, it skips all dead actions of a server that has one which has been dead for over 30 days, and logs
+   * their number as a warning.
    */
   readonly requeueAll: <Actions>(
-    definition: DefinitionWithDurableActions<Actions>
+    definition: DefinitionWithDurableActions<Actions>,
+    options?: Pick<JobAdmin.RequeueJobOptions, "force">
   ) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /** Deletes a dead action. Fails with `NameNotFound` if no dead action has this id. */

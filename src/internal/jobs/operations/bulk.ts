@@ -23,7 +23,6 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
-import { logWarning } from "../../base/telemetry/logging.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import type { InvalidOption } from "../definition/errors.ts"
@@ -49,7 +48,7 @@ import { removeJob } from "../storage/removal.ts"
 import { readData, type StoredJobRow } from "../storage/row.ts"
 import { prefetchSchedules } from "../storage/scheduleRow.ts"
 import { requeue } from "../storage/stateMachine.ts"
-import { isDeadTooLong } from "./lateRequeues.ts"
+import { isDeadTooLong, warnOfSkipped } from "./lateRequeues.ts"
 import {
   cursorAfter,
   lastCursor,
@@ -363,12 +362,7 @@ export const requeueAll = Effect.fnUntraced(function*(
     followsUnselected: false
   })
   if (skipped.size > 0) {
-    yield* logWarning(
-      `${
-        formatJobs(model.type)
-      }: requeueAll has skipped ${skipped.size} that had been dead for over 30 days, because ` +
-        "such a job could repeat a payment or a workflow. Check that their work was not done, and then pass { force: true }"
-    )
+    yield* warnOfSkipped(formatJobs(model.type), `${skipped.size} that had been dead for over 30 days`)
   }
   return count
 })

@@ -32,7 +32,7 @@ import {
   withJobScope
 } from "../definition/model.ts"
 import { BatchBudget } from "../storage/batchLimits.ts"
-import { countCancelled } from "../storage/cancelHints.ts"
+import { countCancelled, hasEndedCancelled } from "../storage/cancelHints.ts"
 import { sumTransitions } from "../storage/counts.ts"
 import { countDelayed } from "../storage/delayCounts.ts"
 import {
@@ -194,6 +194,8 @@ interface ScanOptions extends ListOptions {
   /** The cursor at which the list ends, which lets a scan finish while jobs are being added. */
   readonly upTo?: string | undefined
   readonly reverse?: boolean | undefined
+  /** Leaves out the cancelled jobs. Up to `PAGE_LIMIT` entries are then read to fill the page. */
+  readonly withoutCancelled?: boolean | undefined
 }
 
 /** Returns the part of a range that a scan has yet to read. */
@@ -335,8 +337,8 @@ export interface StoredJob {
 export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input?: ScanOptions) {
   const { keys, model, tx } = jobScope
   const options = { ...input, ...yield* applyRules(model, JOB_LIST_RULES, input) }
-  const { prefix, reverse, state } = options
-  const limit = tx.pageSize(options.limit)
+  const { prefix, reverse, state, withoutCancelled } = options
+  const limit = tx.pageSize(withoutCancelled ? PAGE_LIMIT : options.limit)
   const { entries, hasMore } = prefix === undefined
     ? yield* readIndexEntries(jobScope, options, limit)
     : yield* readPrefixEntries(jobScope, prefix, options, limit)
@@ -345,7 +347,7 @@ export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input
   const orphans: Array<Uint8Array> = []
   let bytes = 0
   let index = 0
-  for (; index < entries.length && bytes < MAX_PAGE_BYTES; index++) {
+  for (; index < entries.length && bytes < MAX_PAGE_BYTES && rows.length < options.limit; index++) {
     const { id, key } = entries[index]!
     if (id === undefined) continue
     const stored = yield* JobRows.of(keys).read(tx, [id], "snapshot")
@@ -358,6 +360,7 @@ export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input
       continue
     }
     if (row === undefined || (state !== undefined && row.state !== state)) continue
+    if (withoutCancelled && hasEndedCancelled(row)) continue
     const { data } = yield* readData(tx, keys, id, row)
     bytes += data.length
     rows.push({ key, id, row, data })

@@ -1,7 +1,7 @@
 /** Tests that a requeue of all dead durable actions keeps the order in which each server requested them. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer, Schema } from "effect"
-import { Admin, DgenServer, Tenant } from "effect-dgen"
+import { Clock, Effect, Layer, Logger, Schema } from "effect"
+import { Admin, DgenServer, Tenant, type Transaction } from "effect-dgen"
 import { writeJob } from "../../../../src/internal/jobs/storage/indexes.ts"
 import { JobRows, type StoredJobRow } from "../../../../src/internal/jobs/storage/row.ts"
 import { actionJobScope, actionJobType } from "../../../../src/internal/server/features/outbox/storage.ts"
@@ -17,6 +17,8 @@ class Seat extends DgenServer.Service<Seat>()("Seat", {
   messages: { Toggle: DgenServer.call({ payload: Schema.Int }) },
   actions: { Grant: action, Revoke: action }
 }) {}
+
+const MONTH_MILLIS = 31 * 86_400_000
 
 const range = (length: number) => Array.from({ length }, (_, index) => index)
 
@@ -59,15 +61,16 @@ const startOutage = Effect.gen(function*() {
     })
 })
 
-/** Rewrites the row of each dead action. `change` receives the action's number. */
-const rewriteDead = Effect.fnUntraced(function*(change: (number: number) => Partial<StoredJobRow>) {
+/** Rewrites the row of each dead action. `change` receives the action's number and the present time. */
+const rewriteDead = Effect.fnUntraced(function*(change: (number: number, now: number) => Partial<StoredJobRow>) {
+  const now = yield* Clock.currentTimeMillis
   for (const { id, payload, tag } of yield* dead) {
     const number = yield* Effect.fromResult(payload)
     yield* Tenant.transact(withAttempt((tx) => {
       const scope = actionJobScope(tx, "Seat", tag)
       return Effect.map(
         JobRows.of(scope.keys).get(tx, [id]),
-        (row) => writeJob(scope, id, row, { ...row!, ...change(number) })
+        (row) => writeJob(scope, id, row, { ...row!, ...change(number, now) })
       )
     }))
   }
@@ -87,6 +90,47 @@ storeSuite((name, backend) => {
       })
     )
 
+    live(
+      "an action that has been dead for over 30 days needs force, and the later ones of its server do not overtake it",
+      Effect.gen(function*() {
+        const recover = yield* startOutage
+        yield* Effect.all([toggle(0, 3), toggle(1, 1), drained])
+        yield* rewriteDead((number, now) => ({ endedAt: number === 1 ? now - MONTH_MILLIS : now }))
+        const { id } = (yield* dead).find(({ tag }) => tag === "Revoke")!
+        const type = actionJobType("Seat", "Revoke")
+        const refusals: ReadonlyArray<Effect.Effect<unknown, Error, Transaction.Transaction>> = [
+          Admin.durableActions.requeue(Seat, id),
+          Admin.durableActions.requeue("Seat", id),
+          Admin.jobs.requeue(type, id)
+        ]
+        for (const requeue of refusals) {
+          assert.include((yield* Effect.flip(Tenant.transact(requeue))).message, "--force")
+        }
+        assert.strictEqual(yield* Admin.jobs.requeueAll(type), 0)
+
+        const lines: Array<string> = []
+        const logger = Logger.layer([Logger.make(({ message }) => lines.push(String(message)))])
+        assert.strictEqual(yield* Effect.provide(requeueAll, logger), 1)
+        assert.include(lines.join(), "skipped 3 of the durable actions")
+        assert.deepStrictEqual(yield* recover(Admin.durableActions.requeueAll(Seat, { force: true })), [range(3), [0]])
+      })
+    )
+
+    live(
+      "force requeues one action that has been dead for over 30 days",
+      Effect.gen(function*() {
+        const recover = yield* startOutage
+        yield* Effect.andThen(toggle(0, 2), drained)
+        yield* rewriteDead((_, now) => ({ endedAt: now - MONTH_MILLIS }))
+        const [grant, revoke] = (yield* dead).toSorted((a, b) => a.tag.localeCompare(b.tag))
+        const requeueBoth = Effect.andThen(
+          Admin.durableActions.requeue(Seat, grant!.id, { force: true }),
+          Admin.durableActions.requeue("Seat", revoke!.id, { force: true })
+        )
+        assert.deepStrictEqual(yield* recover(Effect.as(Tenant.transact(requeueBoth), 2)), [range(2)])
+      })
+    )
+
     live.slow(
       "requeueAll keeps the order of servers whose dead actions fill several pages",
       Effect.gen(function*() {
@@ -102,7 +146,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const recover = yield* startOutage
         yield* Effect.andThen(toggle(0, 5), drained)
-        yield* rewriteDead((number) => ({ addedAt: 1_000 - number, endedAt: 2_000 - number }))
+        yield* rewriteDead((number, now) => ({ addedAt: 1_000 - number, endedAt: now - number }))
         assert.strictEqual(yield* requeueAll, 5)
         assert.deepStrictEqual(yield* recover(requeueAll), [range(5)])
       })
@@ -124,7 +168,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const recover = yield* startOutage
         yield* Effect.andThen(toggle(0, 5), drained)
-        yield* rewriteDead((number) => ({ addedAt: 1_000, endedAt: 2_000 + number, deathVersion: undefined }))
+        yield* rewriteDead((number, now) => ({ addedAt: 1_000, endedAt: now + number, deathVersion: undefined }))
         assert.deepStrictEqual(yield* recover(requeueAll), [range(5)])
       })
     )

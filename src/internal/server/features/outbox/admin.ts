@@ -25,7 +25,9 @@ import { validateFilterOptions } from "../../../base/options/filterOptions.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { Requesters, type State } from "../../../jobs/definition/layout.ts"
 import { genericModel } from "../../../jobs/definition/model.ts"
+import { DEAD_TOO_LONG_PROBLEM, isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
+import { REQUEUE_RULES, type RequeueOptions } from "../../../jobs/operations/operations.ts"
 import { tryLoad } from "../../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { removeJob } from "../../../jobs/storage/removal.ts"
@@ -264,8 +266,12 @@ export const findDeadAction = Effect.fnUntraced(function*(service: unknown, id: 
   return yield* new NameNotFound({ kind: "dead durable action", definition: name, missing: formatValue(id) })
 })
 
-export const requeue = Effect.fnUntraced(function*(service: unknown, id: string) {
+export const requeue = Effect.fnUntraced(function*(service: unknown, id: string, options?: RequeueOptions) {
   const { jobScope, name, row, tag } = yield* findDeadAction(service, id)
+  const { force } = yield* parseExactOptions(name, REQUEUE_RULES, options)
+  if (!force && isDeadTooLong(jobScope, row)) {
+    return yield* new RefusedByTarget({ server: name, option: "id", problem: DEAD_TOO_LONG_PROBLEM })
+  }
   const problem = "refers to an action that is too damaged to identify its server. Remove the action"
   const isRequeued = yield* requeueAction(jobScope, name, tag, id, row)
   if (!isRequeued) return yield* new RefusedByTarget({ server: name, option: "id", problem })
@@ -313,8 +319,13 @@ export const removeAll = Effect.fnUntraced(function*(
 })
 
 /** Requeues the dead actions of a definition, and returns their number. */
-export const requeueAll = Effect.fnUntraced(function*(service: unknown, onProgress?: (total: number) => void) {
+export const requeueAll = Effect.fnUntraced(function*(
+  service: unknown,
+  options?: RequeueOptions,
+  onProgress?: (total: number) => void
+) {
   const name = yield* resolveName(service)
+  const { force } = yield* parseExactOptions(name, REQUEUE_RULES, options)
   const tags = yield* runTransaction(yield* CurrentTenant, (tx) => readStoredTags(tx, name))
-  return yield* requeueDead(name, tags, onProgress)
+  return yield* requeueDead(name, tags, { force, onProgress })
 })

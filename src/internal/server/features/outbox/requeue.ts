@@ -15,6 +15,8 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { DeadActions } from "../../../jobs/definition/layout.ts"
 import type { JobScope } from "../../../jobs/definition/model.ts"
+import { isDeadTooLong, warnOfSkipped } from "../../../jobs/operations/lateRequeues.ts"
+import type { RequeueOptions } from "../../../jobs/operations/operations.ts"
 import { BatchBudget } from "../../../jobs/storage/batchLimits.ts"
 import { tryLoad } from "../../../jobs/storage/indexes.ts"
 import { removeJob } from "../../../jobs/storage/removal.ts"
@@ -52,6 +54,11 @@ interface DeadAction extends Pick<StoredJobRow, "addedAt" | "endedAt" | "deathVe
   readonly id: string
   /** The packed tuid, as a string that sorts like the stored keys. */
   readonly server: string
+  readonly needsForce: boolean
+}
+
+export interface RequeueAllOptions extends RequeueOptions {
+  readonly onProgress?: ((total: number) => void) | undefined
 }
 
 /** The scan of one tag's dead actions. */
@@ -65,14 +72,15 @@ const toServer = (tuid: Tuple.Tuple): string => Bytes.toLatin1(Tuple.pack([tuid]
 
 /** Reads the next page of a scan. It leaves out the actions whose rows are damaged. */
 const readPage = Effect.fnUntraced(function*(tx: Attempt, name: string, { next, tag }: TagScan) {
-  const { keys } = actionJobScope(tx, name, tag)
+  const { keys, model } = actionJobScope(tx, name, tag)
   const { cursor, items } = yield* DeadActions.of(keys).page(tx, { cursor: next!.cursor, limit: PAGE_SIZE })
   const entries = items.filter(isIntact).map(({ key: [tuid, id] }) => ({ id: String(id), server: toServer(tuid) }))
   const rows = yield* allReads(entries.map(({ id }) => JobRows.of(keys).get(tx, [id], "snapshot")))
   const actions = rows.flatMap((row, index): ReadonlyArray<DeadAction> => {
     if (row === undefined) return []
     const { addedAt, deathVersion, earlierEnds, endedAt } = row
-    return [{ ...entries[index]!, tag, addedAt, endedAt, deathVersion, earlierEnds }]
+    const needsForce = isDeadTooLong({ model, tx }, row)
+    return [{ ...entries[index]!, tag, addedAt, endedAt, deathVersion, earlierEnds, needsForce }]
   })
   return {
     actions,
@@ -114,11 +122,14 @@ const requeueBatch = Effect.fnUntraced(function*(tx: Attempt, name: string, acti
   return batch
 })
 
-/** Requeues the dead actions of a definition that have one of `tags`, and returns their number. */
+/**
+ * Requeues the dead actions of a definition that have one of `tags`, and returns their number. Without `force`, it skips
+ * each server with an action that has been dead too long, whose later actions would otherwise overtake that one.
+ */
 export const requeueDead = Effect.fnUntraced(function*(
   name: string,
   tags: ReadonlyArray<string>,
-  onProgress?: (total: number) => void
+  { force, onProgress }: RequeueAllOptions
 ): Effect.fn.Return<number, BackendError, Tenant> {
   const tenant = yield* CurrentTenant
   const scans = tags.map((tag): TagScan => ({ tag, next: { cursor: undefined, server: "" } }))
@@ -127,6 +138,7 @@ export const requeueDead = Effect.fnUntraced(function*(
   let collected: Array<DeadAction> = []
   let passedUpTo: string | undefined = ""
   let total = 0
+  let skipped = 0
   for (let scan = findSlowest(); scan !== undefined; scan = findSlowest()) {
     const page = yield* runTransaction(tenant, (tx) => readPage(tx, name, scan))
     collected.push(...page.actions)
@@ -139,7 +151,10 @@ export const requeueDead = Effect.fnUntraced(function*(
     const passed = collected.filter(isPassed)
     collected = collected.filter((action) => !isPassed(action))
 
-    const ordered = [...Map.groupBy(passed, ({ server }) => server).values()].flatMap(inRequestOrder)
+    const ordered = [...Map.groupBy(passed, ({ server }) => server).values()]
+      .filter((actions) => force || !actions.some(({ needsForce }) => needsForce))
+      .flatMap(inRequestOrder)
+    skipped += passed.length - ordered.length
     for (let done = 0; done < ordered.length;) {
       const actions = ordered.slice(done, done + PAGE_SIZE)
       const { requeued, visited } = yield* runTransaction(tenant, (tx) => {
@@ -151,6 +166,12 @@ export const requeueDead = Effect.fnUntraced(function*(
       total += requeued
       onProgress?.(total)
     }
+  }
+  if (skipped > 0) {
+    yield* warnOfSkipped(
+      name,
+      `${skipped} of the durable actions, whose servers have one that is dead for over 30 days`
+    )
   }
   return total
 })

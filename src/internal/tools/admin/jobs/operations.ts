@@ -15,7 +15,7 @@ import { type State, STATES } from "../../../jobs/definition/layout.ts"
 import { checkId, genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
 import * as Bulk from "../../../jobs/operations/bulk.ts"
 import { forbiddingAdd } from "../../../jobs/operations/countedTypes.ts"
-import { isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
+import { DEAD_TOO_LONG_PROBLEM, isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import * as Operations from "../../../jobs/operations/operations.ts"
 import { hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
@@ -108,7 +108,7 @@ const outboxRequeueFor = (type: Tuple.Element): Bulk.ChangeJob | undefined => {
 const requeueAllJobs = (type: Tuple.Element, options: NonNullable<Parameters<typeof Bulk.requeueAll>[1]>) => {
   const owner = parseActionJobType(type)
   return owner !== undefined && (options.state ?? "dead") === "dead" && options.prefix === undefined
-    ? requeueDead(owner.name, [owner.tag], options.onProgress)
+    ? requeueDead(owner.name, [owner.tag], options)
     : Bulk.requeueAll(makeAdminModel(type), options, outboxRequeueFor(type))
 }
 
@@ -152,14 +152,13 @@ interface Job extends OfType {
 }
 
 const listJobs = Effect.fnUntraced(
-  function*({ full, type, values, withoutCancelled, ...options }: OfType & JobListOptions & Display) {
+  function*({ full, type, values, ...options }: OfType & JobListOptions & Display) {
     const tx = yield* CurrentAttempt
     yield* requireJobType(tx, type)
     const toJobRow = yield* makeToJobRow(tx, type, { values, full })
     const model = makeAdminModel(type)
     const { cursor, rows, scanned } = yield* forbiddingAdd(model, "list", Listing.readPage(model, options))
-    const shown = withoutCancelled ? rows.filter(({ row }) => !hasEndedCancelled(row)) : rows
-    return { scanned, cursor, items: shown.map(toJobRow) }
+    return { scanned, cursor, items: rows.map(toJobRow) }
   }
 )
 
@@ -231,11 +230,11 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
     )
   }
   yield* requireState(row.state, state)
+  if (!force && isDeadTooLong(jobScope, row)) return yield* Pagination.refusedByTarget("id", DEAD_TOO_LONG_PROBLEM)
   if (requeueInOutbox && hasEnded(row.state)) {
     return yield* Effect.as(requeueInOutbox(jobScope, id, row), "pending" as State)
   }
   if (row.state === "dead") {
-    if (!force && isDeadTooLong(jobScope, row)) return yield* Pagination.refusedByTarget("id", DEAD_TOO_LONG_PROBLEM)
     if (yield* Operations.requeue(model, id, { force })) return "pending"
     return yield* Pagination.refusedByTarget(
       "id",
@@ -249,11 +248,7 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
   // These errors cannot occur, because no data is passed and the age of a dead job was checked.
 }, Effect.catchTag(["InvalidData", "JobTooLarge", "DeadTooLong"], Effect.die)))
 
-const DEAD_TOO_LONG_PROBLEM = "refers to a job that has been dead for over 30 days, and could repeat a payment or a " +
-  "workflow, so nothing was changed. Check that its work was not done, and then use `jobs requeue --force` or " +
-  "{ force: true }"
-
-const force = Input.flag("Also requeue what has been dead for over 30 days, whose work can happen twice")
+export const force = Input.flag("Also requeue what has been dead for over 30 days, whose work can happen twice")
 
 const nounOf = (type: Tuple.Element) => parseActionJobType(type) === undefined ? "job" : "durable action"
 
@@ -400,7 +395,7 @@ export const jobOperations = {
     report: (count, { prefix }) => `Requeued ${plural(count, "job")}${describePrefix(prefix)}.`,
     remark: ({ type, ...options }) =>
       Effect.zipWith(
-        describeSkipped(makeAdminModel(type), options),
+        describeSkipped(nounOf(type), [makeAdminModel(type)], options),
         withAttempt((tx) => describeHeldJobs(genericJobScope(tx, type), options.prefix)),
         (...sentences) => sentences.filter((sentence) => sentence !== undefined).join(" ") || undefined
       )

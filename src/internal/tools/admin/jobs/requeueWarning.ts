@@ -58,10 +58,23 @@ const readSample = Effect.fnUntraced(function*(model: JobTypeModel, selection: S
   }
 })
 
-const formatSkipped = (count: number, isExact: boolean): string =>
-  `${atLeast(isExact)}${plural(count, "job")} that ${count === 1 ? "has" : "have"} been dead for over 30 days`
+/** Reads at most one page of jobs, which the types share. `skipped` describes what a requeue skips, if anything. */
+const readSamples = Effect.fnUntraced(function*(noun: Noun, models: ReadonlyArray<JobTypeModel>, selection: Selection) {
+  const limit = Math.ceil(Listing.PAGE_LIMIT / models.length)
+  const samples = yield* allReads(models.map((model) => readSample(model, selection, limit)))
+  const tooOld = Number.sumAll(samples.map(({ skipped }) => skipped))
+  const count = `${atLeast(samples.every(({ hasAllSkipped }) => hasAllSkipped))}${plural(tooOld, noun)}`
+  const others = noun === "job" ? "" : ", with all other dead actions of the same servers"
+  return {
+    ages: samples.flatMap(({ ages }) => ages),
+    hasReadAll: samples.every(({ hasReadAll }) => hasReadAll),
+    tooOld,
+    skipped: tooOld === 0
+      ? undefined
+      : `${count} that ${tooOld === 1 ? "has" : "have"} been dead for over 30 days${others}`
+  }
+})
 
-/** Reads at most one page of jobs, which the types share. */
 export const warnOfAll = Effect.fnUntraced(function*(
   noun: Noun,
   models: ReadonlyArray<JobTypeModel>,
@@ -70,13 +83,8 @@ export const warnOfAll = Effect.fnUntraced(function*(
   const { prefix, state = "dead" } = selection
   // The requeue itself refuses the other states.
   if (!hasEnded(state)) return undefined
-  const limit = Math.ceil(Listing.PAGE_LIMIT / models.length)
-  const samples = yield* allReads(models.map((model) => readSample(model, selection, limit)))
-  const ages = samples.flatMap(({ ages }) => ages)
-  const hasReadAll = samples.every(({ hasReadAll }) => hasReadAll)
-  const skipped = Number.sumAll(samples.map(({ skipped }) => skipped))
-  const hasAllSkipped = samples.every(({ hasAllSkipped }) => hasAllSkipped)
-  const skips = skipped === 0 ? "" : ` It skips ${formatSkipped(skipped, hasAllSkipped)}.`
+  const { ages, hasReadAll, skipped, tooOld } = yield* readSamples(noun, models, selection)
+  const skips = skipped === undefined ? "" : ` It skips ${skipped}.`
   if (ages.length === 0) {
     const subject = prefix === undefined ? "type" : "prefix"
     return hasReadAll
@@ -84,18 +92,21 @@ export const warnOfAll = Effect.fnUntraced(function*(
       : `This ${subject} has too many ${noun}s to tell how many this requeues, or how old they are.${skips} ${RISK}`
   }
   const count = prefix === undefined
-    ? Number.sumAll((yield* allReads(models.map(Listing.counts))).map((counts) => counts[state])) - skipped
+    ? Number.sumAll((yield* allReads(models.map(Listing.counts))).map((counts) => counts[state])) - tooOld
     : ages.length
-  return `This requeues ${atLeast(hasReadAll || prefix === undefined)}${plural(count, noun)}. ` +
+  const bound = noun === "durable action" && tooOld > 0 ? "at most " : atLeast(hasReadAll || prefix === undefined)
+  return `This requeues ${bound}${plural(count, noun)}. ` +
     `The oldest is ${atLeast(hasReadAll)}${formatDuration(Math.max(...ages))} old.${skips} ${RISK}`
 })
 
 /** Says how many jobs a `requeueAll` has left dead because of their age. */
-export const describeSkipped = Effect.fnUntraced(function*(model: JobTypeModel, selection: Selection) {
+export const describeSkipped = Effect.fnUntraced(function*(
+  noun: Noun,
+  models: ReadonlyArray<JobTypeModel>,
+  selection: Selection
+) {
   if (selection.force || (selection.state ?? "dead") !== "dead") return undefined
-  const { hasAllSkipped, skipped } = yield* readSample(model, selection, Listing.PAGE_LIMIT)
-  if (skipped === 0) return undefined
-  return `Skipped ${
-    formatSkipped(skipped, hasAllSkipped)
-  }. If that work was not done, use \`jobs requeue-all --force\`.`
+  const { skipped } = yield* readSamples(noun, models, selection)
+  const command = `${noun === "job" ? "jobs" : "durable-actions"} requeue-all --force`
+  return skipped && `Skipped ${skipped}. If that work was not done, use \`${command}\`.`
 })

@@ -17,6 +17,7 @@ import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { PAGE_LIMIT } from "../../../jobs/operations/list.ts"
+import type { RequeueOptions } from "../../../jobs/operations/operations.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import * as OutboxAdmin from "../../../server/features/outbox/admin.ts"
 import { readJobScopes } from "../../../server/features/outbox/purge.ts"
@@ -27,8 +28,8 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { firstLine } from "../display/format.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type Value } from "../display/values.ts"
-import { jobState } from "../jobs/operations.ts"
-import { warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
+import { force, jobState } from "../jobs/operations.ts"
+import { describeSkipped, warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
@@ -58,9 +59,13 @@ export interface DurableActionsByName {
   ) => Effect.Effect<Page<UnstableShape<DurableActionRow>>, LookupError, Transaction>
   readonly requeue: (
     definition: string,
-    id: string
+    id: string,
+    options?: RequeueOptions
   ) => Effect.Effect<void, LookupError, Transaction>
-  readonly requeueAll: (definition: string) => Effect.Effect<number, LookupError | BackendError, Tenant>
+  readonly requeueAll: (
+    definition: string,
+    options?: RequeueOptions
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
   readonly remove: (
     definition: string,
     id: string
@@ -126,6 +131,9 @@ const requireName = (definition: string) => withAttempt((tx) => requireDefinitio
 
 const requireNameFirst = (definition: string) => runTransaction(() => requireName(definition))
 
+const readModels = (definition: string) =>
+  Effect.map(withAttempt((tx) => readJobScopes(tx, definition)), (scopes) => scopes.map(({ model }) => model))
+
 const DEFINITION = [["definition", Input.definition]] as const
 
 /** The dashboard changes a single action through the action's job. */
@@ -149,26 +157,30 @@ export const durableActionOperations = {
   requeue: Operation.mutation("durableActions.requeue", {
     ...onOne,
     description: "Move a dead durable action to the end of its server's outbox",
+    options: { force },
     warn: Effect.fnUntraced(function*({ definition, id }) {
       yield* requireName(definition)
       const { jobScope, row } = yield* OutboxAdmin.findDeadAction(definition, id)
       return warnOfOne("durable action", row, jobScope.tx.timeMillis)
     }),
-    run: ({ definition, id }) => Effect.andThen(requireName(definition), OutboxAdmin.requeue(definition, id)),
+    run: ({ definition, force, id }) =>
+      Effect.andThen(requireName(definition), OutboxAdmin.requeue(definition, id, { force })),
     report: (_, { id }) => `Requeued the durable action ${id}.`
   }),
   requeueAll: Operation.mutation("durableActions.requeueAll", {
     arguments: DEFINITION,
     description: "Requeue the dead durable actions of a definition",
+    options: { force },
     ownsTransactions: true,
-    warn: Effect.fnUntraced(function*({ definition }) {
+    warn: Effect.fnUntraced(function*({ definition, force }) {
       yield* requireName(definition)
-      const scopes = yield* readJobScopes(yield* CurrentAttempt, definition)
-      return yield* warnOfAll("durable action", scopes.map(({ model }) => model), {})
+      return yield* warnOfAll("durable action", yield* readModels(definition), { force })
     }),
-    run: ({ definition, onProgress }) =>
-      Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition, onProgress)),
-    report: (count) => `Requeued ${plural(count, "durable action")}.`
+    run: ({ definition, force, onProgress }) =>
+      Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition, { force }, onProgress)),
+    report: (count) => `Requeued ${plural(count, "durable action")}.`,
+    remark: ({ definition, force }) =>
+      Effect.flatMap(readModels(definition), (models) => describeSkipped("durable action", models, { force }))
   }),
   remove: Operation.mutation("durableActions.remove", {
     ...onOne,
@@ -195,7 +207,7 @@ export const durableActionOperations = {
 }
 
 const { counts, list, remove, removeAll, requeue, requeueAll } = OutboxAdmin
-const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll: (service: unknown) => requeueAll(service) }
+const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll }
 
 /** Its type is checked here, because the functions for a class accept any first argument. */
 const BY_NAME = Operation.toFunctions(durableActionOperations) satisfies DurableActionsByName
@@ -213,6 +225,6 @@ type ByClass = Omit<typeof BY_CLASS, "list"> & {
  */
 export const durableActionAdmin = Record.map(
   BY_NAME,
-  (call, verb) => (definition: unknown, second?: any) =>
-    typeof definition === "string" ? call(definition, second) : BY_CLASS[verb](definition, second)
+  (call, verb) => (definition: unknown, second?: any, third?: any) =>
+    typeof definition === "string" ? call(definition, second, third) : BY_CLASS[verb](definition, second, third)
 ) as typeof BY_NAME & ByClass
