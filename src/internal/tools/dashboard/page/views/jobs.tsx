@@ -47,7 +47,11 @@ const JobsOfType = ({ params, type }: { readonly type: JobTypeRow; readonly para
   const state = STATES.find((candidate) => candidate === params["state"])
   const filter: Filter = { type: type.type.text, state, prefix: prefix || undefined }
   const reverse = prefix === "" && (state === "dead" || state === "finished")
-  const polled = useOperation("jobs.list", { ...filter, reverse, cursor, limit: MAX_JOBS })
+  // Thousands of cancelled jobs would bury the one that has failed.
+  const hasCancelled = state === "dead" && type.cancelled !== undefined
+  const cancelled = state === "dead" ? params["cancelled"] : undefined
+  const withoutCancelled = hasCancelled && cancelled === undefined
+  const polled = useOperation("jobs.list", { ...filter, reverse, withoutCancelled, cursor, limit: MAX_JOBS })
   const [typed, setTyped] = useState(prefix)
   useLayoutEffect(() => setTyped(prefix), [prefix])
   const mayHaveJobs = polled.data !== undefined && (polled.data.items.length > 0 || polled.data.cursor !== undefined)
@@ -62,6 +66,14 @@ const JobsOfType = ({ params, type }: { readonly type: JobTypeRow; readonly para
         actions={
           <>
             {state !== undefined && offersBulk && <BulkButtons {...filter} state={state} row={type} />}
+            {hasCancelled && (
+              <a
+                class="button plain small"
+                href={routeUrl("jobs", { ...filter, cancelled: withoutCancelled ? "shown" : undefined })}
+              >
+                {withoutCancelled ? "Show cancelled" : "Hide cancelled"}
+              </a>
+            )}
             <a class="button plain small" href={routeUrl("keys", { type: filter.type })}>Keys and limits</a>
             <PauseButton type={type} />
           </>
@@ -78,7 +90,9 @@ const JobsOfType = ({ params, type }: { readonly type: JobTypeRow; readonly para
             </a>
           ))}
         </nav>
-        <Loaded polled={polled}>{(data) => <JobList data={data} filter={filter} cursor={cursor} />}</Loaded>
+        <Loaded polled={polled}>
+          {(data) => <JobList data={data} filter={{ ...filter, cancelled }} cursor={cursor} />}
+        </Loaded>
       </Card>
     </>
   )
@@ -147,7 +161,7 @@ const PauseButton = ({ type: { isPaused, type: { text: type } } }: { readonly ty
 
 const JobList = ({ cursor, data, filter }: {
   readonly data: Responses["jobs.list"]
-  readonly filter: Filter
+  readonly filter: Filter & { readonly cancelled: string | undefined }
   readonly cursor: string | undefined
 }) => {
   const noJobs = filter.prefix === undefined
