@@ -138,6 +138,26 @@ jobsSuite("cancels", ({ live }) => {
   )
 
   live(
+    "the signal of a batch is aborted when all its jobs are cancelled, and not before",
+    quietly(Effect.gen(function*() {
+      let signal: AbortSignal | undefined
+      yield* transact(Copies.addAll(["a", "b"].map((id) => ({ id, data: "input" }))))
+      yield* openLayer(Copies.layerBatchWorker((_, context) =>
+        Effect.callback<void, unknown>((resume) => {
+          signal = context.signal
+          signal.addEventListener("abort", () => resume(Effect.fail(signal!.reason)))
+        }), { maxJobs: 2 }))
+      yield* untilTrue(() => signal !== undefined)
+      yield* transact(Copies.cancel("a"))
+      yield* Effect.sleep("1 second")
+      assert.isFalse(signal!.aborted)
+      yield* transact(Copies.cancel("b"))
+      assert.deepStrictEqual([yield* endOf("a"), yield* endOf("b")], ["cancelled input", "cancelled input"])
+      assert.instanceOf(signal!.reason, Jobs.Cancelled)
+    }))
+  )
+
+  live(
     "a job that waits for its batch is cancelled without running",
     quietly(Effect.gen(function*() {
       yield* openLayer(Copies.layerBatchWorker(() => Effect.die("the batch has started"), { maxWait: "1 hour" }))
@@ -237,7 +257,7 @@ jobsSuite("cancels", ({ live }) => {
   )
 
   live(
-    "the problem of dead jobs counts and describes only those that have failed",
+    "the problem of dead jobs and their first page without cancelled ones have only those that have failed",
     Effect.gen(function*() {
       for (let id = 0; id < 3; id++) yield* transact(Effect.all([Copies.add(id, "input"), Copies.cancel(id)]))
       yield* Effect.sleep(10)
@@ -245,6 +265,8 @@ jobsSuite("cancels", ({ live }) => {
       const problem = (yield* Admin.tenants.problems()).items.find(({ _tag }) => _tag === "deadJobs")!
       assert.include(problem.description, "1 job is dead")
       assert.include(problem.error, "no codec")
+      const page = yield* transact(Admin.jobs.list("copies", { state: "dead", withoutCancelled: true, limit: 1 }))
+      assert.deepStrictEqual(page.items.map(({ id }) => id.json), ["a"])
     })
   )
 })

@@ -12,6 +12,7 @@
  *    start without waiting for another batch to end.
  * 2. A job whose run is interrupted leaves its batch, and its result is ignored. A batch with no jobs left is
  *    interrupted. A cancel interrupts only a job whose batch has not started, because the batch may still succeed.
+ *    A running batch is told to stop only when all its jobs are, because the others still need their work.
  * 3. A job that must run in isolation (`poisonIsolation.ts`) forms its own batch, because the worker claims no other
  *    job meanwhile.
  */
@@ -31,6 +32,7 @@ import { runInChildFiber } from "../../base/telemetry/defects.ts"
 import type { FinalData } from "../definition/finalData.ts"
 import { PermanentFailure } from "../definition/retryErrors.ts"
 import type { Job } from "../storage/job.ts"
+import type { HandlerSignals } from "./handlerPool.ts"
 import { BareValue, describeUnawaited, holdsFinalData } from "./handlerResult.ts"
 
 /**
@@ -41,15 +43,18 @@ import { BareValue, describeUnawaited, holdsFinalData } from "./handlerResult.ts
  */
 export type BatchResult<A> = Result.Result<FinalData<A> | void, unknown>
 
-/** Runs a batch handler. A `void` result means that every job succeeded. */
+/** Runs a batch handler. A `void` result means that every job succeeded. `getSignal` creates the batch's signal. */
 export type RunBatch<A, E> = (
-  jobs: ReadonlyArray<Job<A>>
+  jobs: ReadonlyArray<Job<A>>,
+  getSignal: () => AbortSignal
 ) => Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
+
+type MemberSignals = Pick<HandlerSignals, "interrupted" | "markUnstoppable">
 
 interface BatchMember<A, E> {
   readonly job: Job<A>
   readonly result: Deferred.Deferred<FinalData<A> | void | BareValue, E>
-  readonly onStart: () => void
+  readonly signals: MemberSignals
   hasLeft: boolean
 }
 
@@ -90,9 +95,9 @@ export class JobBatcher<A, E> {
   }
 
   /** Adds a job to the open batch, waits for the batch to end and returns the job's result. */
-  run(job: Job<A>, isLastAttempt: boolean, onStart: () => void): Effect.Effect<FinalData<A> | void | BareValue, E> {
+  run(job: Job<A>, isLastAttempt: boolean, signals: MemberSignals): Effect.Effect<FinalData<A> | void | BareValue, E> {
     return withFinalizer((addFinalizer, { context }) => {
-      const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), onStart, hasLeft: false }
+      const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), signals, hasLeft: false }
       const batch = this.#openBatch ??
         { members: [], ready: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
       batch.members.push(member)
@@ -124,13 +129,14 @@ export class JobBatcher<A, E> {
       const members = batch.members.filter(({ hasLeft }) => !hasLeft)
       if (members.length === 0) return Effect.void
       batch.isRunning = true
-      for (const { onStart } of members) onStart()
+      for (const { signals } of members) signals.markUnstoppable()
       this.#runningBatches++
       this.#runningJobs += members.length
       addFinalizer((exit) => {
         this.#finishBatch(batch, members, exit as Exit.Exit<unknown, E>)
       })
-      return runInChildFiber(Effect.suspend(() => this.#run(members.map(({ job }) => job))))
+      const getSignal = () => whenAllAborted(members.map(({ signals }) => signals.interrupted()))
+      return runInChildFiber(Effect.suspend(() => this.#run(members.map(({ job }) => job), getSignal)))
     }))
   }
 
@@ -156,6 +162,20 @@ export class JobBatcher<A, E> {
       return batch.fiber === undefined ? Effect.void : Fiber.interrupt(batch.fiber)
     })
   }
+}
+
+/** Returns a signal that is aborted as soon as all of `signals` are, with the reason of the last one. */
+const whenAllAborted = (signals: ReadonlyArray<AbortSignal>): AbortSignal => {
+  const controller = new AbortController()
+  let remaining = signals.length
+  for (const signal of signals) {
+    const onAbort = () => {
+      if (--remaining === 0) controller.abort(signal.reason)
+    }
+    if (signal.aborted) onAbort()
+    else signal.addEventListener("abort", onAbort)
+  }
+  return controller.signal
 }
 
 const UNREADABLE_RESULTS = Exit.die(

@@ -97,6 +97,12 @@ export interface BatchWorkerOptions extends WorkerOptions {
  */
 export interface BatchContext {
   /**
+   * Aborted when no job of the batch needs the handler any more: each was cancelled or removed, has lost its lease, or was
+   * interrupted by a shutdown. It is also aborted when the handler has failed. After a cancel, its `reason` is
+   * `Jobs.Cancelled`. A cancel does not interrupt the handler, so pass the signal to the work that should stop.
+   */
+  readonly signal: AbortSignal
+  /**
    * Aborted when the worker starts to shut down. The handler then has `shutdownGrace` before it is interrupted. A job that fails
    * with the signal's `reason`, in its own `Result` or with the whole batch, is released without using an attempt.
    */
@@ -201,6 +207,7 @@ const callHandler = <A, E, R>(call: () => Effect.Effect<A, E, R>, onSuccess?: ()
 /** Calls a batch handler with its context. */
 const callWithBatchContext = <A, E, R>(
   call: (context: BatchContext) => Effect.Effect<A, E, R>,
+  getSignal: () => AbortSignal,
   stopping: Effect.Effect<void>
 ) =>
   Effect.scoped(Effect.gen(function*() {
@@ -209,8 +216,17 @@ const callWithBatchContext = <A, E, R>(
     const controller = new AbortController()
     const stop = Effect.map(stopping, () => controller.abort(SHUTDOWN_REASON))
     yield* Effect.forkScoped(stop, { startImmediately: true })
+    let signal: AbortSignal | undefined
+    const context: BatchContext = {
+      // Lazy, because it creates a signal for each job.
+      get signal() {
+        return signal ??= getSignal()
+      },
+      stopSignal: controller.signal,
+      stopping: stop
+    }
     return yield* Effect.catchCauseIf(
-      callHandler(() => call({ stopSignal: controller.signal, stopping: stop })),
+      callHandler(() => call(context)),
       (cause) => controller.signal.aborted && Cause.hasInterruptsOnly(cause),
       () => Effect.die(SHUTDOWN_REASON)
     )
@@ -254,12 +270,12 @@ export const layerBatchWorker = <A, E, R>(
     const runtime = yield* acquireTypeRuntime(model)
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     let stopping: Effect.Effect<void> = Effect.never
-    const run = (jobs: ReadonlyArray<Job<A>>) => {
+    const run: RunBatch<A, E> = (jobs, getSignal) => {
       // The tenant has stopped work, as in a pause. This defect returns the jobs to the queue without using an attempt.
       if (!runtime.tenant.gate.isOpen) return Effect.die(NOT_STARTED)
       // The batch inherits the log annotations of its first job, so override `job`.
       const job = formatAttribute(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)
-      const handled = causedBy(jobs, callWithBatchContext((context) => handler(jobs, context), stopping))
+      const handled = causedBy(jobs, callWithBatchContext((context) => handler(jobs, context), getSignal, stopping))
       // All jobs of the batch get its error, which can quote the data of any of them.
       const guarded = hidingQuotedSecrets(handled, jobs.map(({ data }) => data), "all")
       return Effect.annotateLogs(guarded, { job }) as ReturnType<RunBatch<A, E>>
@@ -272,6 +288,6 @@ export const layerBatchWorker = <A, E, R>(
       batchWaitMillis: limits.maxWaitMillis
     }, (workerStopping) => {
       stopping = workerStopping
-      return (job: Job<A>, signals) => batcher.run(job, job.attempt >= model.maxAttempts, signals.markUnstoppable)
+      return (job: Job<A>, signals) => batcher.run(job, job.attempt >= model.maxAttempts, signals)
     })
   }))
