@@ -29,6 +29,7 @@ for (const [type, name, tenant] of NAMES) {
       const { offsetClock, set } = yield* Clock.clockWith((clock) => Effect.succeed(setClock(clock)))
       set.aheadMillis = -Duration.toMillis("3 days")
       yield* Tenant.transact(Admin.schedules.list(type)).pipe(
+        Effect.retry(Schedule.spaced(10)),
         Effect.repeat({ until: ({ items }) => items.length > 0, schedule: Schedule.spaced(10) }),
         withSchedule,
         Effect.provideService(Clock.Clock, offsetClock)
