@@ -211,6 +211,40 @@ jobsSuite("cancels", ({ live }) => {
   )
 
   live(
+    "replaceIfEnded starts a job again whose cancelled handler has not ended yet",
+    quietly(Effect.gen(function*() {
+      const first = yield* start("a")
+      const add = (data: string) => transact(Copies.add("a", data, { ifExists: "replaceIfEnded" }))
+      assert.strictEqual(yield* add("too early"), "ignored")
+      yield* transact(Copies.cancel("a"))
+      assert.deepStrictEqual([yield* add("again"), yield* add("twice")], ["resubmitted", "ignored"])
+      assert.isUndefined(yield* acceptNow(Copies))
+      yield* transact(Copies.release(first))
+      const next = (yield* acceptNow(Copies))!
+      assert.deepInclude(next, { data: "again", isCancelled: false })
+      assert.notStrictEqual(next.idempotencyKey, first.idempotencyKey)
+    }))
+  )
+
+  live(
+    "a cancelled handler that calls finish in an uninterruptible region finishes its job",
+    quietly(Effect.gen(function*() {
+      const mayEnd = yield* Latch.make()
+      let running: AbortSignal | undefined
+      yield* openLayer(Copies.layerWorker((job, { signal }) => {
+        running = signal
+        return Effect.uninterruptible(Effect.andThen(mayEnd.await, Effect.asVoid(transact(Copies.finish(job)))))
+      }))
+      yield* transact(Copies.add("a", "input"))
+      yield* untilTrue(() => running !== undefined)
+      yield* transact(Copies.cancel("a"))
+      yield* untilTrue(() => running!.aborted)
+      yield* mayEnd.open
+      assert.strictEqual(yield* endOf("a"), "finished input")
+    }))
+  )
+
+  live(
     "all dependents that fail with a cancelled job are cancelled, also those beyond one transaction and those added later",
     quietly(Effect.gen(function*() {
       const dependsOn = { job: Copies, id: "parent" }

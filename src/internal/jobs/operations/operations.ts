@@ -95,7 +95,7 @@ export interface AddOptions<in A = any> extends DependencyOptions {
    * - `"error"`, the default, fails with `JobExists`.
    * - `"ignore"` leaves the job unchanged.
    * - `"replaceIfEnded"` leaves a pending or running job unchanged. It removes a finished or dead one, and adds a new job
-   *   with these options and a new `idempotencyKey`.
+   *   with these options and a new `idempotencyKey`. If a cancelled job is still running, it acts like `"resubmit"`.
    * - `"resubmit"` resubmits the job with the new data. The job keeps its priority and concurrency key.
    *
    * The first two depend only on whether the job exists, so a worker that keeps the job does not make them conflict.
@@ -284,7 +284,9 @@ export const addInScope = Effect.fnUntracedEager(function*(
     return "added"
   }
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
-  if (ifExists !== "resubmit") return "ignored"
+  // A cancelled job that is still running cannot be replaced, and ignoring the add would lose the request with that job.
+  const followsCancel = ifExists === "replaceIfEnded" && row.cancel === "job"
+  if (ifExists !== "resubmit" && !followsCancel) return "ignored"
   // `delay: 0` leaves `scheduledAt` undefined, so that a job that is already due keeps its place in the queue. A job
   // that is scheduled for later must still become due now.
   const becomesDueNow = input?.delay !== undefined && ((row.resubmit ?? row).scheduledAt ?? now) > now
