@@ -29,7 +29,7 @@ import { hasLostRoles, readRegistered } from "../../store/processes/processHeart
 import { addIdleCheck, type DueCheck } from "../../store/tenant/idleChecks.ts"
 import { CurrentTenantStarter } from "../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { startSweeper } from "../../store/tenant/sweeper.ts"
+import { type RunBatch, startSweeper } from "../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { elementToMapKey, genericModel, getJobKeys, type JobTypeModel } from "../definition/model.ts"
@@ -55,6 +55,8 @@ export interface RetentionSweeper {
     type: Tuple.Element,
     storedMillis: number | undefined
   ) => Pick<JobTypeModel, "retentionMillis" | "onExpired">
+  /** Further clean-up, with which each pass of the loop begins. */
+  readonly beforePass?: (batch: RunBatch) => Effect.Effect<void, BackendError>
 }
 
 /** The workers that run in a tenant layer. Several can share a model. */
@@ -136,8 +138,11 @@ export const startRetentionSweeper = (
     firstPollMillis: minDelayMillis,
     pollMillis: Math.min(MAX_DELAY_MILLIS, maxDelayMillis),
     // A job that cannot be removed stays due, and must not start the next pass at once.
-    pass: () =>
-      Effect.zipWith(runPass(tenant, sweeper), Clock.currentTimeMillis, (at, now) => Math.max(at, now + minDelayMillis))
+    pass: Effect.fnUntraced(function*(batch) {
+      if (sweeper.beforePass !== undefined) yield* sweeper.beforePass(batch)
+      const dueAt = yield* runPass(tenant, sweeper)
+      return Math.max(dueAt, (yield* Clock.currentTimeMillis) + minDelayMillis)
+    })
   })
   return Effect.andThen(addIdleCheck(tenant, Effect.succeed([]), passOncePerRunUntilIdle(tenant, sweeper)), start)
 }

@@ -10,6 +10,7 @@
  * 3. Whoever writes a record sets `mayOwe` in the state row, so that other executions end and expire without reading it.
  */
 import * as Effect from "effect/Effect"
+import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { fitToKey } from "../definition/fitToKey.ts"
@@ -58,6 +59,16 @@ export const writeRecord = (tx: Attempt, address: Layout.Address, { at, items, o
 
 export const clearIndexEntry = (tx: Attempt, address: Layout.Address): void =>
   Layout.UnsettledIndex.in(tx.prefix, []).clear(tx, indexKeyOf(address))
+
+/** Deletes the entries without a record from one page of the index. */
+export const dropStaleEntries = Effect.fnUntraced(function*(tx: Attempt, cursor: string | undefined, limit: number) {
+  const page = yield* Effect.orDie(Layout.UnsettledIndex.in(tx.prefix, []).page(tx, { cursor, limit }))
+  const addresses = page.items.flatMap(({ key }) => key ? [{ workflow: key[0], id: key[1] }] : [])
+  const exists = yield* allReads(addresses.map((address) => hasRecord(tx, address)))
+  const stale = addresses.filter((_, index) => !exists[index])
+  for (const address of stale) clearIndexEntry(tx, address)
+  return { cursor: page.cursor, hasDropped: stale.length > 0 }
+})
 
 export const clearRecord = (tx: Attempt, address: Layout.Address): void => {
   recordsOf(tx, address).clear(tx, [])
