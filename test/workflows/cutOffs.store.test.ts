@@ -42,6 +42,10 @@ const hotel = (log: Log) => step(log, "hotel", Effect.never)
 
 const late = (effect: Body) => Effect.timeoutOrElse(effect, { duration: 300, orElse: () => Effect.fail("late") })
 
+/** Like `late`, with a time limit that expires once the step "confirm" has started. */
+const lateAfter = (log: Log, effect: Body) =>
+  Effect.raceFirst(effect, Effect.andThen(step(log, "limit", after(log, "confirm")), Effect.fail("late")))
+
 const hangsOnce = () => atFirst<void, never, never>(Effect.never, Effect.void)
 
 const cutOff = Effect.map(listUnsettled, (rows) => rows.flatMap((row) => row.cutOff.map(({ name }) => name)))
@@ -64,6 +68,18 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
     "it has succeeded, and the rest of the effect is interrupted": [
       ["hotel"],
       (log) => late(guarded(log, inOrder(step(log, "hotel"), awaitGate)))
+    ],
+    "it has succeeded, and a timeout inside withCompensation follows": [
+      ["confirm", "hotel"],
+      (log) => guarded(log, lateAfter(log, inOrder(step(log, "hotel"), step(log, "confirm", Effect.never))))
+    ],
+    "its branch later loses a race to another booking": [
+      ["hotel"],
+      (log) =>
+        Effect.race(
+          inOrder(undoable(log, "hotel"), step(log, "confirm", Effect.never)),
+          undoable(log, "hostel", after(log, "confirm"))
+        )
     ],
     "only the activity is uninterruptible": [
       ["hotel"],
@@ -92,6 +108,10 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
       return inOrder(Effect.catch(late(booking), () => booking), Effect.fail("sold out"))
     }],
     "the effect rejects its answer": [[], (log) => guarded(log, inOrder(step(log, "hotel"), Effect.fail("full")))],
+    "the effect rejects its answer, and the branch is interrupted later": [[], (log) => {
+      const rejected = Effect.ignore(guarded(log, inOrder(step(log, "hotel"), Effect.fail("full"))))
+      return lateAfter(log, Effect.andThen(rejected, step(log, "confirm", Effect.never)))
+    }],
     "it is a compensable request": [
       [],
       (log) => concurrently(guarded(log, request(log, "hotel", { send: Effect.sleep(300) })), flight(log))

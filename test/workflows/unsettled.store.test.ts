@@ -30,7 +30,7 @@ import {
   untilStatus,
   untilWaiting
 } from "./observe.ts"
-import { type Body, openGate, startProcess, workflowSuite } from "./support.ts"
+import { type Body, openGate, startProcess, step, workflowSuite } from "./support.ts"
 
 const lost = { send: Effect.fail("no answer") }
 const closed = Effect.die(new Jobs.PermanentFailure({ cause: "the account is closed" }))
@@ -63,6 +63,43 @@ workflowSuite("a success with an unused request", (test) => {
       })
     )
   }
+
+  /** Each gets a function that sends a request, and one that interrupts an effect once that has reached `confirm`. */
+  const BRANCHES: Record<
+    string,
+    readonly [listed: ReadonlyArray<string>, (pay: (name: string) => Body, lose: (first: Body) => Body) => Body]
+  > = {
+    "another request replaces it": [["card"], (pay, lose) => inOrder(lose(pay("card")), pay("wallet"))],
+    "it had a timeout of its own": [
+      ["card"],
+      (pay, lose) => inOrder(lose(Effect.orDie(Effect.timeout(pay("card"), "1 hour"))), pay("wallet"))
+    ],
+    "the only other request came before": [[], (pay, lose) => inOrder(pay("deposit"), lose(pay("rent")))],
+    "it is a round of a loop": [[], (pay, lose) => inOrder(lose(inOrder(pay("rent 1"), pay("rent 2"))), pay("fee"))]
+  }
+  for (const [situation, [listed, body]] of Object.entries(BRANCHES)) {
+    test(
+      `an answered request whose branch then loses a race is ${listed.length > 0 ? "" : "not "}listed if ${situation}`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const limit = step(log, "limit", untilTrue(() => log.includes("confirm")))
+        const lose = (first: Body) => Effect.race(inOrder(first, step(log, "confirm", Effect.never)), limit)
+        yield* replayAtGate(inOrder(body((name) => request(log, name), lose), awaitGate))
+        yield* Effect.andThen(openGate(Flow, 1), result)
+        assert.deepStrictEqual((yield* namesOf).flat(), listed)
+      })
+    )
+  }
+
+  test(
+    "an answered request is not listed if the function's end interrupts its fork",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const insured = Effect.forkChild(inOrder(request(log, "insurance"), step(log, "remind", Effect.never)))
+      yield* startFlow(Effect.andThen(insured, request(log, "card", { send: untilTrue(() => log.includes("remind")) })))
+      assert.deepStrictEqual([yield* result, yield* namesOf], ["card", []])
+    })
+  )
 
   test(
     "the problem has the key of a lost answer, also after a replay, and the history gets no step",
@@ -179,6 +216,21 @@ workflowSuite("the list of unsettled executions", (test) => {
       assert.deepStrictEqual([yield* problems, yield* Stream.runCollect(Admin.tenants.check())], [[], []])
       assert.deepStrictEqual(yield* Admin.workflows.settleAll("Flow"), { settled: 0, skipped: 0 })
       assert.isEmpty(yield* Tenant.transact(withAttempt((tx) => UnsettledIndex.in(tx.prefix, []).range(tx))))
+    })
+  )
+
+  test(
+    "the retention deletes the entries of the index that have no record, however many precede a real one",
+    Effect.gen(function*() {
+      const index = withAttempt((tx) => UnsettledIndex.in(tx.prefix, []).range(tx))
+      yield* Effect.andThen(startFlow(fallBack(), { retention: 100 }), result)
+      yield* Tenant.transact(withAttempt((tx) =>
+        Effect.sync(() => {
+          for (let n = 0; n < 250; n++) UnsettledIndex.in(tx.prefix, []).set(tx, ["Deleted", String(n)], null)
+        })
+      ))
+      yield* until(Tenant.transact(index), (entries) => entries.length === 1)
+      assert.deepStrictEqual(yield* namesOf, [["card"]])
     })
   )
 

@@ -90,6 +90,16 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(log, ["inner", "listener", "outer"])
   })
 
+  it("a listener sees the failure that skips a continuation, and does not change it", () => {
+    const seen: Array<unknown> = []
+    const observe = Effect.withFiber((fiber) => {
+      Internals.onSkip(Internals.continuationsOf(fiber)[0]!, (cause) => seen.push(Exit.failCause(cause)))
+      return Effect.fail("sold out")
+    })
+    const exit = Effect.runSyncExit(Effect.tap(observe, () => Effect.void))
+    assert.deepStrictEqual([exit, ...seen], [Exit.fail("sold out"), Exit.fail("sold out")])
+  })
+
   it("a running fiber shows an interruption, except in an uninterruptible region", () => {
     const seen: Array<ReadonlyArray<boolean>> = []
     const interruptSelf = Effect.withFiber((fiber) => {

@@ -90,11 +90,15 @@ const showsFinalizers = (): boolean =>
 const showsContinuations = (): boolean => {
   const seen: Array<string> = []
   const observe = Effect.withFiber((fiber) => {
-    for (const next of Internals.continuationsOf(fiber)) Internals.onContinue(next, () => seen.push("listener"))
+    for (const next of Internals.continuationsOf(fiber)) {
+      Internals.onContinue(next, () => seen.push("listener"))
+      Internals.onSkip(next, () => seen.push("skipped"))
+    }
     return Effect.void
   })
-  Effect.runFork(Effect.tap(observe, () => Effect.sync(() => seen.push("tap"))))
-  return seen.join() === "listener,tap"
+  const fail = Effect.tap(observe, () => Effect.andThen(Effect.sync(() => seen.push("tap")), Effect.interrupt))
+  Effect.runFork(Effect.tap(fail, () => Effect.void))
+  return seen.join() === "listener,tap,skipped"
 }
 
 /** Each check, by what the library cannot do if it fails. */

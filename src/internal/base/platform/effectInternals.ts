@@ -6,12 +6,13 @@
  *
  * Browsers and every entry point load this module, so it imports only stable core modules of Effect.
  */
+import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import type * as Cron from "effect/Cron"
 import type * as Deferred from "effect/Deferred"
 import type * as Effect from "effect/Effect"
-import type * as Exit from "effect/Exit"
+import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as HashMap from "effect/HashMap"
 import type * as Scheduler from "effect/Scheduler"
@@ -81,6 +82,15 @@ export const onContinue = (continuation: Continuation, listener: () => void): vo
     listener()
     return payload(value)
   }
+}
+
+/** Calls `listener` when a failure skips a continuation that handles none. The failure then goes on unchanged. */
+export const onSkip = (continuation: Continuation, listener: (cause: Cause.Cause<unknown>) => void): void => {
+  const handle = (cause: Cause.Cause<unknown>) => {
+    listener(cause)
+    return Exit.failCause(cause)
+  }
+  Object.assign(continuation, { "~effect/Effect/failureCont": handle })
 }
 
 // --- Scope ---

@@ -5,8 +5,8 @@
  *
  * A _region_ is one run of the effect that was passed to `withCompensation`. Its _work_ is the activities, the children
  * and the elements of a `DurableQueue` that it starts. Work is cut off if it is interrupted after it may have started, or
- * if it has succeeded and its region is then interrupted. Nothing is stopped or undone here. The commit that ends the
- * execution lists that work for an operator (`storage/unsettled.ts`).
+ * if it has succeeded and an interrupt or a timeout then keeps its region from succeeding. Nothing is stopped or undone
+ * here. The commit that ends the execution lists that work for an operator (`storage/unsettled.ts`).
  *
  * Owner: the run.
  *
@@ -15,24 +15,32 @@
  * 2. Storing the start of an activity would cost a commit. So an activity that a replay reaches may have started in an
  *    earlier run, unless the run that has cancelled it has stored that it had not.
  */
+import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import * as Predicate from "effect/Predicate"
 import * as Workflow from "effect/workflow/Workflow"
-import { getOrCreate } from "../../base/collections/getOrCreate.ts"
-import { type Continuation, continuationsOf, hasInterruption, onContinue } from "../../base/platform/effectInternals.ts"
+import {
+  type Continuation,
+  continuationsOf,
+  hasInterruption,
+  onContinue,
+  onSkip
+} from "../../base/platform/effectInternals.ts"
 import { fitToKey } from "../definition/fitToKey.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
 import type { StoredExit } from "../storage/exits.ts"
 import { type Address, type OwedItem, type Path, type State, toEventKey } from "../storage/layout.ts"
 import { cutOffOf, isCutOff, toItemKey, updateRecord } from "../storage/unsettled.ts"
+import type { AnyFiber, Branches } from "./branches.ts"
 import type { History } from "./history.ts"
 import type { KeyScope } from "./idempotencyKeys.ts"
 
 /** The part of a run that this file uses. */
 interface Run {
   readonly address: Address
+  readonly branches: Branches
   readonly history: History
   readonly loop: EventLoop
   readonly keys: KeyScope
@@ -41,12 +49,9 @@ interface Run {
   readonly now: number
 }
 
-type AnyFiber = Fiber.Fiber<unknown, unknown>
-
 interface Region {
-  /** The work that has succeeded, and has no compensation yet. */
-  readonly done: Array<Work>
-  hasEnded: boolean
+  /** The work that has succeeded, and has no compensation yet, with the fiber that has received its result. */
+  readonly done: Map<Work, AnyFiber>
 }
 
 interface Work {
@@ -82,8 +87,7 @@ export class CutOffs {
   readonly #run: Run
   /** The regions by their continuations, and by the fibers that were forked inside them. */
   readonly #regions = new WeakMap<Continuation | AnyFiber, Region>()
-  /** The regions that have not ended, by the fiber that runs them. */
-  readonly #openRegions = new Map<AnyFiber, Set<Region>>()
+  readonly #openRegions = new Set<Region>()
   readonly #inProgress = new Set<Work>()
   /** The work whose region has ended only because it was uninterruptible. It has a compensation, which a success skips. */
   readonly #unused = new Map<string, OwedItem>()
@@ -92,7 +96,9 @@ export class CutOffs {
     this.#run = run
     run.loop.fibers.onFork = (fiber) => {
       const forker = Fiber.getCurrent()
-      const region = forker !== undefined && run.loop.fibers.has(forker) ? this.#regionOf(forker) : undefined
+      if (forker === undefined || !run.loop.fibers.has(forker)) return
+      run.branches.addFork(forker, fiber)
+      const region = this.#regionOf(forker)
       if (region !== undefined) this.#regions.set(fiber, region)
     }
   }
@@ -101,7 +107,7 @@ export class CutOffs {
   list(hasSucceeded: boolean): ReadonlyArray<OwedItem> {
     const items = hasSucceeded ? [...this.#unused.values()] : []
     for (const [key, { value }] of this.#run.history.entries) if (isCutOff(key)) items.push(value as OwedItem)
-    const done = [...this.#openRegions.values()].flatMap((regions) => [...regions].flatMap(({ done }) => done))
+    const done = [...this.#openRegions].flatMap(({ done }) => [...done.keys()])
     for (const work of [...done, ...this.#inProgress]) if (work.mayBeInEffect()) items.push(work.describe())
     return items
   }
@@ -177,7 +183,7 @@ export class CutOffs {
       return Effect.onExit(call, (exit) => {
         this.#inProgress.delete(work)
         if (Exit.isSuccess(exit)) {
-          if (hasSucceeded(exit.value)) region.done.push(work)
+          if (hasSucceeded(exit.value)) region.done.set(work, fiber)
         } else if (Exit.hasInterrupts(exit) && !this.#run.loop.isDropped) {
           work.onInterrupt?.()
           this.#cut(work)
@@ -192,32 +198,27 @@ export class CutOffs {
     const isRegion = (next: Continuation) => this.#regions.has(next) || String(next.payload) === REGISTRATION
     const continuation = continuationsOf(fiber).findLast(isRegion)
     const region = this.#regions.get(continuation ?? fiber) ?? (continuation && this.#open(fiber, continuation))
-    return region?.hasEnded === false ? region : undefined
+    return region !== undefined && this.#openRegions.has(region) ? region : undefined
   }
 
   #open(fiber: AnyFiber, continuation: Continuation): Region {
-    const region: Region = { done: [], hasEnded: false }
-    const open = getOrCreate(this.#openRegions, fiber, () => {
-      fiber.addObserver((exit) => this.#endRegions(fiber, exit))
-      return new Set()
-    })
-    open.add(region)
+    const { branches, loop } = this.#run
+    const region: Region = { done: new Map() }
+    this.#openRegions.add(region)
     this.#regions.set(continuation, region)
     onContinue(continuation, () => {
-      region.hasEnded = true
-      open.delete(region)
-      for (const work of region.done) this.#register(work.describe(), hasInterruption(fiber))
+      this.#openRegions.delete(region)
+      for (const work of region.done.keys()) this.#register(work.describe(), fiber)
+    })
+    onSkip(continuation, (cause) => {
+      this.#openRegions.delete(region)
+      if (loop.isDropped) return
+      // Any other error is the application's own decision, as when a lookup has succeeded and the card is then declined.
+      for (const [work, receiver] of region.done) {
+        if (Cause.hasInterrupts(cause) || branches.lostBranchOf(receiver) !== undefined) this.#cut(work)
+      }
     })
     return region
-  }
-
-  /** A region that has ended with an error is the application's own decision, as when it rejects an answer. */
-  #endRegions(fiber: AnyFiber, exit: Exit.Exit<unknown, unknown>): void {
-    for (const region of this.#openRegions.get(fiber)!) {
-      region.hasEnded = true
-      if (Exit.hasInterrupts(exit) && !this.#run.loop.isDropped) { for (const work of region.done) this.#cut(work) }
-    }
-    this.#openRegions.delete(fiber)
   }
 
   #cut(work: Work): void {
@@ -229,11 +230,13 @@ export class CutOffs {
   }
 
   /** The work has a compensation now. After an operator's retry, the execution's record has it too. */
-  #register(item: OwedItem, isUnused: boolean): void {
-    const { address, history, lease } = this.#run
+  #register(item: OwedItem, fiber: AnyFiber): void {
+    const { address, branches, history, lease, loop } = this.#run
     const key = toItemKey(item)
-    if (isUnused) this.#unused.set(key, item)
+    if (hasInterruption(fiber)) this.#unused.set(key, item)
     else this.#unused.delete(key)
+    // A replay skips the regions inside a finished activity, so they must not count in any run.
+    if (loop.fibers.has(fiber)) branches.addSuccess(fiber, item.id ?? item.name, () => item)
     history.remove(cutOffOf(item))
     if (lease?.state?.mayOwe !== true) return
     history.stageUpdate((tx) => updateRecord(tx, address, (items) => items.filter((each) => toItemKey(each) !== key)))

@@ -18,6 +18,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import { fitToKey } from "../definition/fitToKey.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
 import { type Address, type Entry, formatAddress, fromEventKey, toEventKey } from "../storage/layout.ts"
+import { withoutDigits } from "../storage/stepNames.ts"
 import type { Call, Calls } from "./calls.ts"
 import type { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
@@ -42,8 +43,6 @@ interface User {
 
 /** Maximum number of keys in the entry of one step. */
 const MAX_STORED_KEYS = 100
-
-const withoutDigits = (name: string): string => name.replace(/\d/g, "")
 
 const activityOf = ({ wait }: Call): string => String(fromEventKey(wait.key)[1])
 

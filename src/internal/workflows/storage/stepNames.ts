@@ -24,3 +24,6 @@ export const toStepName = (storedName: string): string => {
   if (millis === undefined) return name
   return spellDuration(Number(millis)) + (ordinal === "1" ? "" : ` (${ordinal})`)
 }
+
+/** The rounds of a loop have names that differ in nothing but digits. */
+export const withoutDigits = (name: string): string => name.replace(/\d/g, "")

@@ -6,32 +6,23 @@
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { fitToKey } from "../definition/fitToKey.ts"
 import { toQueueJob } from "../durableQueue/jobNames.ts"
-import { undoNameOf } from "../run/compensations.ts"
+import { toOwedRequest } from "../run/compensations.ts"
 import type { Run } from "../run/runState.ts"
 import { formatAddress, type OwedItem, UNSETTLED } from "../storage/layout.ts"
 import { toItemKey, updateRecord } from "../storage/unsettled.ts"
 
 /** Returns the items of a run that ends its execution. `hasSucceeded` says that it compensates nothing. */
 export const listOwed = (run: Run, hasSucceeded: boolean): ReadonlyArray<OwedItem> => {
-  const { cutOffs, finalizers, history, keys, lease, requestNames, unanswered } = run
-  const request = (kind: "unused" | "discarded", name: string): OwedItem => ({
-    kind,
-    name: fitToKey(name) as string,
-    keys: [name, undoNameOf(name)].map((each) => keys.derive(each))
-  })
-  const items = [...cutOffs.list(hasSucceeded)]
+  const { branches, cutOffs, finalizers, history, lease, requestNames, unanswered } = run
+  const items = [...cutOffs.list(hasSucceeded), ...hasSucceeded ? branches.replaced : []]
   for (const { mayBeInEffect, name } of hasSucceeded ? unanswered : []) {
-    if (mayBeInEffect()) items.push(request("unused", name))
+    if (mayBeInEffect()) items.push(toOwedRequest(run, "unused", name))
   }
   // `terminate` has listed all requests, and its run may not have replayed the function.
-  for (
-    const { isRetried, request: name } of lease.state?.isTerminated && !hasSucceeded
-      ? []
-      : history.entries.values()
-  ) {
-    if (name !== undefined && isRetried && !requestNames.has(name)) items.push(request("discarded", name))
+  const entries = lease.state?.isTerminated && !hasSucceeded ? [] : history.entries.values()
+  for (const { isRetried, request: name } of entries) {
+    if (name !== undefined && isRetried && !requestNames.has(name)) items.push(toOwedRequest(run, "discarded", name))
   }
   for (const name of finalizers.dropped) items.push({ kind: "finalizer", name, keys: [] })
   return distinct(items)

@@ -35,7 +35,7 @@ export interface LeftInEffect {
   /**
    * The `compensable` requests that may be in effect, and that the engine will not undo. `key` is the idempotency key that
    * `send` has received, and `compensationKey` is the one for `compensate`. After a success, they are only the requests
-   * whose answer the function has not received.
+   * whose answer the function has not received, or that another has replaced after a race or a timeout.
    */
   readonly requests: ReadonlyArray<{ readonly name: string; readonly key: string; readonly compensationKey: string }>
   /**
