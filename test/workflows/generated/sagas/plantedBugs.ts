@@ -102,6 +102,13 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     violation: /is unused after a success, but was not listed/
   },
   {
+    name: "a success does not list an answered request whose branch has lost a race",
+    file: "workflows/worker/leftToSettle.ts",
+    text: "hasSucceeded ? branches.replaced : []",
+    replacement: "[]",
+    violation: /is unused after a success, but was not listed/
+  },
+  {
     name: "an activity that was cut off is not listed",
     file: "workflows/run/cutOffs.ts",
     text: "if (!work.mayBeInEffect()) return",

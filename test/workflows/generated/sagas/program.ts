@@ -41,6 +41,8 @@ export interface Choice {
   readonly kind: "afterRefusal" | "afterError" | "afterTimeout" | "race" | "namedRace"
   readonly name: string
   readonly parts: readonly [Request | Booking, Request | Booking]
+  /** Whether the first branch sleeps after its answer, so that it can lose although its request has succeeded. */
+  readonly lingers?: boolean
 }
 
 /** `fork` and `forkDetach` fork the first part, run the others, and then join it. */
@@ -103,7 +105,8 @@ export interface Saga {
 export const nodesOf = (node: Node): Array<Node> => [node, ...("parts" in node ? node.parts.flatMap(nodesOf) : [])]
 
 export const format = (node: Node): string => {
-  if ("parts" in node) return `${node.kind} ${node.name}(${node.parts.map(format).join(", ")})`
+  const lingers = "lingers" in node && node.lingers ? " lingers" : ""
+  if ("parts" in node) return `${node.kind} ${node.name}${lingers}(${node.parts.map(format).join(", ")})`
   const { kind, name, ...options } = node
   return `${kind} ${name} ${JSON.stringify(options)}`
 }
@@ -245,7 +248,20 @@ const withBookings = (seed: number, saga: Saga): Saga => {
   return { ...saga, root, orders, crash, fault }
 }
 
-export const generate = (seed: number): Saga => withBookings(seed, generateWithoutBookings(seed))
+/** Lets some branches linger, with random numbers of its own too. */
+const withLingering = (seed: number, saga: Saga): Saga => {
+  const random = new SeededRandom(seed, 11)
+  const convert = (node: Node): Node => {
+    if (!("parts" in node)) return node
+    if (["afterTimeout", "race", "namedRace"].includes(node.kind)) {
+      return { ...node, lingers: random.chance(0.5) } as Node
+    }
+    return { ...node, parts: node.parts.map(convert) } as Node
+  }
+  return { ...saga, root: convert(saga.root) }
+}
+
+export const generate = (seed: number): Saga => withLingering(seed, withBookings(seed, generateWithoutBookings(seed)))
 
 const generateWithoutBookings = (seed: number): Saga => {
   const random = new SeededRandom(seed, 2)

@@ -196,8 +196,10 @@ const interpret = (execution: string, node: Node): Body => {
     case "afterError":
     case "afterTimeout":
     case "race":
-    case "namedRace":
-      return interpretChoice(node, parts[0]!, parts[1]!)
+    case "namedRace": {
+      const first = node.lingers ? Effect.tap(parts[0]!, () => Effect.sleep(2 * DEADLINE_MILLIS)) : parts[0]!
+      return interpretChoice(node, first, parts[1]!)
+    }
     case "child":
       return Effect.as(Child.execute({ name: `${execution}/${name}` }), [])
     default:
