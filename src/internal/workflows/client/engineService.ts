@@ -302,7 +302,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       const awaited = discard ? call : callers.during({ workflow: workflow._tag, id }, call)
       return Effect.flatMap(CurrentFrame, (frame) => {
         // Effect's signature cannot declare the error. A run that is closing must not record it as a result.
-        if (frame === undefined && engine.stopped.isOpen()) return Effect.fail(closedError(workflow) as never)
+        if (frame === undefined && engine.closed.isOpen()) return Effect.fail(closedError(workflow) as never)
         // Effect interrupts the child of an interrupted parent. This engine does that itself within a tenant, and a
         // child that a finalizer starts must not be interrupted at all.
         const ignoresInterrupt = frame?.run.owner.tenant === tenant || frame?.run.isFinalizing === true
