@@ -64,7 +64,7 @@ import type {
   StartResult
 } from "./internal/workflows/definition/publicTypes.ts"
 import { removeWithChildren } from "./internal/workflows/maintenance/removal.ts"
-import { readOtherFields, warnOfOtherFields } from "./internal/workflows/start/otherPayload.ts"
+import { warnOfOtherPayload } from "./internal/workflows/start/otherPayload.ts"
 import { chooseSaltTx, describeStart } from "./internal/workflows/start/salt.ts"
 import { executionEndSchema, resolveRecipient } from "./internal/workflows/storage/continuation.ts"
 import { computeExecutionId, keyOf } from "./internal/workflows/storage/executionKeys.ts"
@@ -548,7 +548,7 @@ export const startTx = <
     yield* Executions.declareWorkflowSecrets(tx, workflow)
     const stored = { ...encoded, salt, ...(onEnd === undefined ? undefined : { onEnd }) }
     const started = yield* Executions.startIfAbsent(tx, address, stored, trace, queueing)
-    if (!started) yield* warnOfOtherFields(tx, address, yield* readOtherFields(tx, workflow, address, encoded.value))
+    if (!started) yield* warnOfOtherPayload(tx, workflow, address, encoded.value)
     return { executionId: address.id, started }
   }))
 

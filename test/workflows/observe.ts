@@ -2,7 +2,9 @@
 import { type Duration, Effect, Latch, Schedule, Schema } from "effect"
 import { Admin, Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
+import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import type { ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
+import { keyOf, readEntry, writeEntry } from "../../src/internal/workflows/storage/layout.ts"
 import { type Commit, createsMarker, interceptCommits } from "../support/commits.ts"
 import { until } from "../support/until.ts"
 import { type Body, checkWorkflows, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
@@ -125,6 +127,16 @@ export const replayAtGate = Effect.fnUntraced(function*<E = never, R = never>(
   const old = yield* startFlow(body)
   yield* Effect.all([start(), before, untilWaiting(Gate.name), old.stop])
   return yield* startFlow(next)
+})
+
+/** Stores the payload of an execution of `Flow` again, as an older release writes it. */
+export const storeAsOlderRelease = Effect.fnUntraced(function*(n = 1) {
+  const address = { workflow: "Flow", id: yield* Flow.executionId({ n }) }
+  yield* Tenant.transact(Effect.gen(function*() {
+    const tx = yield* CurrentAttempt
+    const { guarded: _, ...entry } = (yield* readEntry(tx, address, "history", ["payload"]))!
+    writeEntry(tx, keyOf(tx, address, "history", ["payload"]), entry)
+  }))
 })
 
 export const giveUp = Tenant.transact(Admin.workflows.giveUp("Flow", "1"))

@@ -12,6 +12,7 @@ import {
   Flow,
   inOrder,
   start,
+  storeAsOlderRelease,
   undoable,
   untilStatus,
   untilWaiting
@@ -82,6 +83,17 @@ workflowSuite("a key with another payload", (test) => {
     )
 
     test(
+      `a parent that an older release has started executes ${way} with another payload, and only warns`,
+      Effect.gen(function*() {
+        const lines: Array<string> = []
+        yield* Effect.andThen(start(), storeAsOlderRelease())
+        yield* startOrders([], () => inOrder(execute("ink"), execute("pen"))).pipe(collectWarnings(lines))
+        yield* untilStatus("succeeded")
+        assert.lengthOf(lines, 1)
+      })
+    )
+
+    test(
       `an interrupt compensates a parent that ${way} has stopped, even in an uninterruptible region`,
       Effect.gen(function*() {
         const log: Array<string> = []
@@ -144,6 +156,7 @@ workflowSuite("a key with another payload", (test) => {
         Flow.toLayer(({ n }) => Effect.as(Later.execute(payload(n)), "paid"))
       ))
       yield* Pay.execute(payload(1))
+      assert.isFalse((yield* Tenant.transact(DgenWorkflow.startTx(Pay, payload(1)))).started)
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "paid")
       assert.include(
         (yield* Effect.andThen(start(2), untilStatus("stopped", 2))).problem!.message,

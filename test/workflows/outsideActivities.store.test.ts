@@ -1,7 +1,7 @@
 /** Tests promises and the library's operations in a workflow's function, where every replay would repeat them. */
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Schema, Stream } from "effect"
-import { Admin, Backend, DgenPersistence, DgenServer, Jobs, Tenant } from "effect-dgen"
+import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
@@ -18,7 +18,8 @@ import {
   inOrder,
   note,
   replayAtGate,
-  start
+  start,
+  storeAsOlderRelease
 } from "./observe.ts"
 import { startFlow, undoable, untilStatus, untilWaiting } from "./observe.ts"
 import { type Body, increment, openGate, readCounter, step, UNCACHED, workflowSuite } from "./support.ts"
@@ -180,7 +181,10 @@ workflowSuite("operations outside activities", (test) => {
       const log: Array<string> = []
       yield* startFlow(inOrder(undoable(log, "first"), Effect.onInterrupt(awaitGate, () => mail(log))), UNCACHED)
       yield* Effect.all([start(), untilWaiting("gate"), interrupt])
-      assert.match((yield* untilStatus("stopped")).problem!.message, /a clean-up .* has died: .*awaits a promise/)
+      assert.match(
+        (yield* untilStatus("stopped")).problem!.message,
+        /a clean-up .* has died: .*awaits a promise.*before you deploy/
+      )
       yield* Effect.andThen(giveUp, untilStatus("interrupted"))
       assert.deepStrictEqual(log, ["first", "undo first"])
     })
@@ -219,6 +223,52 @@ workflowSuite("operations outside activities", (test) => {
       yield* replayAtGate(around(Effect.succeed("")), Effect.void, around(mail(log)))
       yield* finish()
       assert.lengthOf(log, 3)
+    })
+  )
+
+  test(
+    "an execution that an older release has started awaits its promise, and its compensation calls a server",
+    Effect.gen(function*() {
+      const [till, log] = [yield* startTill, [] as Array<string>]
+      const charge = Flow.withCompensation(step([], "charge"), () => Effect.orDie(till.call("Charge")))
+      yield* replayAtGate(
+        inOrder(charge, awaitGate, mail(log), Effect.fail("sold out")),
+        Effect.andThen(untilWaiting("gate"), storeAsOlderRelease())
+      )
+      yield* Effect.andThen(openGate(Flow, 1), untilStatus("failed"))
+      assert.deepStrictEqual([log, yield* till.state], [["mail"], 1])
+    })
+  )
+
+  test(
+    "a promise that a deploy adds before a request in progress does not stop the replay",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const pay = (answer: Effect.Effect<string>) =>
+        asBody(DgenWorkflow.compensable({
+          name: "pay",
+          success: Schema.String,
+          send: () => Effect.andThen(note(log, "send"), answer),
+          find: () => Effect.succeedNone,
+          compensate: () => Effect.void
+        }))
+      const old = yield* startFlow(pay(Effect.never), { shutdownGrace: 0 })
+      yield* Effect.all([start(), untilTrue(() => log.length > 0), old.stop])
+      yield* Effect.andThen(startFlow(inOrder(mail(log), pay(Effect.succeed("paid")))), untilStatus("succeeded"))
+      assert.deepStrictEqual(log, ["send", "mail", "send"])
+    })
+  )
+
+  test(
+    "a promise is refused after an operator's retry too",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const order = (ship: Effect.Effect<void, string>) =>
+        inOrder(step([], "charge"), mail(log), step([], "ship", ship))
+      const old = yield* startFlow(inOrder(step([], "charge"), step([], "ship", Effect.fail("down"))))
+      yield* Effect.all([start(), untilStatus("failed"), old.stop, startFlow(order(Effect.void))])
+      yield* Effect.andThen(Tenant.transact(Admin.workflows.retry("Flow", "1")), untilStatus("stopped"))
+      assert.isEmpty(log)
     })
   )
 

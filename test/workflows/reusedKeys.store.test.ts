@@ -5,7 +5,7 @@ import { DgenWorkflow } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { untilTrue } from "../support/until.ts"
 import { interrupt } from "./controlled.ts"
-import { concurrently, Flow, inOrder, start, startFlow, undoable, untilStatus } from "./observe.ts"
+import { concurrently, Flow, inOrder, start, startFlow, storeAsOlderRelease, undoable, untilStatus } from "./observe.ts"
 import { type Body, step, UNCACHED, workflowSuite } from "./support.ts"
 
 const useKey = (keys: Array<string>, name = "invoice") =>
@@ -57,6 +57,15 @@ workflowSuite("a reused idempotency key", (test) => {
       yield* startFlow(inOrder(undoable(log, "reserve"), ...invoices))
       yield* Effect.all([start(), untilStatus("stopped"), interrupt, untilStatus("interrupted")])
       assert.deepStrictEqual(log, ["reserve", "undo reserve"])
+    })
+  )
+
+  test(
+    "a loop that an older release has started goes on to its end",
+    Effect.gen(function*() {
+      yield* Effect.andThen(start(), storeAsOlderRelease())
+      yield* startFlow(inOrder(...[1, 2].map((n) => plain(`invoice ${n}`, useKey([])))))
+      yield* untilStatus("succeeded")
     })
   )
 

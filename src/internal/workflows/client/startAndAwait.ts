@@ -235,7 +235,8 @@ const startChild = (frame: Frame, child: Address, start: Start, isStartedByFinal
     if (history.get(path) !== undefined) {
       // `checkRepeatedChild` has compared the function's own calls, and a call that an operator's retry repeats keeps
       // its child.
-      const needsCheck = isStartedByFinalizer || loop.marks.noted.has(Layout.toEventKey(["value", `${name}#0`]))
+      const needsCheck = isStartedByFinalizer || !history.isGuarded ||
+        loop.marks.noted.has(Layout.toEventKey(["value", `${name}#0`]))
       return needsCheck ? start.check(tx) : Effect.undefined
     }
     return Effect.flatMap(start.run(tx, salt, parent), ({ refusal, state }) => {
@@ -330,7 +331,7 @@ export const execute = Effect.fnUntraced(function*(
   const frame = yield* withFrame(Effect.succeed)
   // A stop in a compensation would hold up the others. An interrupt can begin them before the start commits.
   const isInFinalizer = (yield* CurrentFinalizer) !== undefined
-  const mayStop = () => isInFunction(frame) && !isInFinalizer && !frame.run.isFinalizing
+  const mayStop = () => isInFunction(frame) && !isInFinalizer && !frame.run.isFinalizing && frame.run.history.isGuarded
   const start = yield* prepareStart(engine, workflow, address, payload, mayStop)
   // Only a parent that this fiber is running, in the same tenant, can be linked to its child.
   const isChild = parent !== undefined && detached !== true &&

@@ -124,9 +124,9 @@ export class Marks {
     }
   }
 
-  /** Whether no loaded mark shows that an earlier run has got through the code that follows the event at `index`. */
+  /** Whether no loaded mark shows that an earlier run has got further than a replay whose latest event is at `index`. */
   isAtEnd(index: number): boolean {
-    return index >= this.#completeBeforeIndex
+    return index >= this.loadedCount || (index >= this.#completeBeforeIndex && this.missing.size === 0)
   }
 
   /** Whether no earlier run has marked this wait up to the point that the replay has reached. */

@@ -212,9 +212,7 @@ export class Calls {
           if (endsCall) {
             writeEntry(tx, history.keyOf(grantedMark!.path), { at, value: [grantedMark!.mark], guarded: true })
           }
-          if (existing) {
-            return Effect.succeed(existing)
-          }
+          if (existing) return Effect.succeed(existing)
           const counted = this.#countStep(tx, run.lease)
           return Effect.as(counted, writeEntry(tx, key, { at, startedAt, isTransaction: true, value }))
         }

@@ -11,8 +11,7 @@
  *
  * 1. A replay is not refused where an earlier run may have passed, since the recorded steps can depend on that work. The
  *    run then tolerates all further work, with a warning: an activity in its place would not fit the history.
- * 2. The marks do not show how far a run has got after its latest events. A run of an older release may have passed the
- *    work and begun a charge. A run with this guard has not, so its rows of marks say that they are `guarded`.
+ * 2. An execution that an older release has started or run is tolerated from its start (`History.isGuarded`).
  * 3. Work that one run has refused is refused in every replay. A run that goes on, as to its other compensations, stores
  *    a note for that.
  * 4. The function's own use of the store is refused in a replay too, because it could get another answer.
@@ -35,7 +34,6 @@ interface Run {
   readonly finalizers: Finalizers
   readonly services: FunctionContext
   readonly owner: { readonly isStrict: boolean }
-  readonly isEager: boolean
   readonly isFinalizing: boolean
   mismatch: string | undefined
   reportMismatch(message: string): Effect.Effect<never>
@@ -52,6 +50,9 @@ const STORE_ADVICE = "A replay would repeat it. Move it into an activity, such a
   `Activity.make({ name: "charge", execute: Effect.orDie(client.call("Charge")) }), ` +
   "or DgenWorkflow.activityTx({ name, execute }) for a transaction. " +
   "Effect.ensuring, Effect.onError and other finalizers can run activities too"
+
+/** The other compensations have been recorded without that activity, so a replay with it would not fit the history. */
+const FINALIZER_ADVICE = "Run `workflows give-up` before you deploy that change"
 
 /** The problem of a promise that was not refused. */
 export const TOLERATED_PROMISE = `the function ${AWAITS_PROMISE} outside an activity. ${PROMISE_ADVICE}`
@@ -101,11 +102,9 @@ export class OutsideWork {
   }
 
   #tolerates(): boolean {
-    const { history, isEager, loop } = this.#run
-    if (loop.isDropped) return this.#isTolerated
+    const { history, loop } = this.#run
     if (loop.marks.noted.has(this.#note)) return false
-    const isNew = isEager || loop.isPastHistory || (history.isGuarded && loop.marks.isAtEnd(loop.position))
-    this.#isTolerated ||= !isNew
+    this.#isTolerated ||= !history.isGuarded || (!loop.isDropped && !loop.marks.isAtEnd(loop.position))
     return this.#isTolerated
   }
 
@@ -123,7 +122,9 @@ export class OutsideWork {
     if (run.owner.isStrict) return run.failStrictly(`the function ${problem}`)
     loop.note(this.#note)
     const finalizer = fiber.getRef(CurrentFinalizer)
-    if (finalizer !== undefined || run.isFinalizing) return finalizers.refuse(finalizer, `it ${problem}`)
+    if (finalizer !== undefined || run.isFinalizing) {
+      return finalizers.refuse(finalizer, `it ${problem}. ${FINALIZER_ADVICE}`)
+    }
     return run.refuse(`the function ${problem}`)
   }
 }

@@ -91,7 +91,7 @@ export class ProviderKeys {
       `activity ${formatElement(earlier)} has used`
     const round = users.get(withoutDigits(activity))
     const isNameOfStep = this.#isNameOfStep(name)
-    if (isOther(round) && !isNameOfStep && !isCompensating) {
+    if (isOther(round) && !isNameOfStep && !isCompensating && run.history.isGuarded) {
       const problem = `${describe(round.activity)}, so the provider would ignore its request. ${ADVICE}`
       return run.owner.isStrict ? run.failStrictly(problem) : run.refuseCall(call, problem)
     }

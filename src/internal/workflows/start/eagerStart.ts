@@ -111,7 +111,7 @@ export class EagerStarter {
     const job = yield* startEagerly(jobWorker, jobScope, address.id, row, () => ended.openUnsafe())
     if (job === undefined) return undefined
     // The function begins at once, so replays take its start time from `startedAt`, and no event is stored for it.
-    const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, guarded: true, ...payload }
+    const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
     const state = yield* Executions.create(tx, address, entry, trace, queueing)
     const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }
     // The job is already leased, so no other process needs to hear of it at once.

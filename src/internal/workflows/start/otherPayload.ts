@@ -18,7 +18,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { varyingFieldsOf } from "../definition/limitsAndOptions.ts"
-import { type Address, decodeEntry, formatAddress, keyOf } from "../storage/layout.ts"
+import { type Address, decodeEntry, type Entry, formatAddress, keyOf } from "../storage/layout.ts"
 import { decodeValue } from "../storage/values.ts"
 
 type Fields = Readonly<Record<string, unknown>>
@@ -58,6 +58,9 @@ export const listOtherFields = Effect.fnUntraced(function*(
   return fields.filter((field) => !isSameEncoded(field) && !varyingFieldsOf(workflow).includes(field))
 })
 
+const readPayload = (tx: Attempt, address: Address): Effect.Effect<Entry | undefined> =>
+  Effect.map(Chunks.read(tx, keyOf(tx, address, "history", ["payload"])), (row) => row && decodeEntry(row))
+
 /** Like `listOtherFields`, for the stored payload of an execution. The schema takes its services from `context`. */
 export const readOtherFields = (
   tx: Attempt,
@@ -66,12 +69,10 @@ export const readOtherFields = (
   encoded: unknown,
   context: Context.Context<never> = Context.empty()
 ): Effect.Effect<ReadonlyArray<string>> =>
-  Effect.flatMap(Chunks.read(tx, keyOf(tx, address, "history", ["payload"])), (row) => {
-    const stored = row && decodeEntry(row)
-    return stored === undefined
+  Effect.flatMap(readPayload(tx, address), (stored) =>
+    stored === undefined
       ? Effect.succeed([])
-      : Effect.provideContext(listOtherFields(workflow, address, stored.value, encoded), context)
-  })
+      : Effect.provideContext(listOtherFields(workflow, address, stored.value, encoded), context))
 
 const describeDifference = (fields: ReadonlyArray<string>): string =>
   `a payload that differs in ${fields.slice(0, MAX_NAMED_FIELDS).map((field) => formatElement(field)).join(", ")}`
@@ -84,14 +85,27 @@ export const describeOtherPayload = (child: Address, fields: ReadonlyArray<strin
   `the function executes ${formatAddress(child)}, whose key was used before with ${describeDifference(fields)}, so ` +
   `this payload would not be run. ${ADVICE}. Keep the keys of the calls that the history already has`
 
-export const warnOfOtherFields = (
-  tx: Attempt,
-  address: Address,
-  fields: ReadonlyArray<string>
-): Effect.Effect<void> => {
-  if (fields.length === 0) return Effect.void
-  const text =
+const logOtherFields = (address: Address, fields: ReadonlyArray<string>): Effect.Effect<void> =>
+  fields.length === 0 ? Effect.void : logWarning(
     `${formatAddress(address)}: its key was used again with ${describeDifference(fields)}. That payload is ` +
-    `not run, and its caller gets the stored execution. ${ADVICE}`
-  return runOnCommit(tx, logWarning(text))
-}
+      `not run, and its caller gets the stored execution. ${ADVICE}`
+  )
+
+export const warnOfOtherFields = (tx: Attempt, address: Address, fields: ReadonlyArray<string>): Effect.Effect<void> =>
+  fields.length === 0 ? Effect.void : runOnCommit(tx, logOtherFields(address, fields))
+
+/**
+ * Warns if the stored payload differs, for a transaction of the application. That transaction would die if the schema
+ * awaited a promise in it, so the payloads are decoded after its commit.
+ */
+export const warnOfOtherPayload = (
+  tx: Attempt,
+  workflow: Workflow.Any,
+  address: Address,
+  encoded: unknown
+): Effect.Effect<void> =>
+  Effect.flatMap(readPayload(tx, address), (stored) => {
+    if (stored === undefined) return Effect.void
+    const compared = listOtherFields(workflow, address, stored.value, encoded)
+    return runOnCommit(tx, Effect.flatMap(compared, (fields) => logOtherFields(address, fields)))
+  })
