@@ -56,11 +56,16 @@ describe("generated sagas", () => {
     it.live(`a saga that is cancelled at any commit, and crashes soon after, owes nothing (seed ${seed})`, () =>
       Effect.gen(function*() {
         const generated = generate(seed)
-        const saga = { ...generated, orders: generated.orders.slice(1, 2).map((order) => ({ ...order, name: "a" })) }
+        const hasBooking = nodesOf(generated.root).some(({ kind }) => kind === "booking")
+        // A booking that a crash has cut off leaves no trace, so code with a new step before it cannot know of it.
+        const fault = hasBooking && generated.fault?.labels === NEW_STEP ? undefined : generated.fault
+        const orders = generated.orders.slice(1, 2).map((order) => ({ ...order, name: "a" }))
+        const saga = { ...generated, fault, orders }
         const commits = yield* verify({ ...saga, cancel: undefined, crash: undefined })
         for (let commit = 1; commit <= commits; commit++) {
           const kind = commit % 3 === 0 ? "before" : "after"
-          const downMillis = commit % 2 === 0 ? 48 * HOUR : 0
+          // The provider forgets a key after a day, and only `compensable` stops repeating a request before that.
+          const downMillis = commit % 2 === 0 ? (hasBooking ? 9 : 48) * HOUR : 0
           const crash = { after: "commit", number: commit + commit % 4, kind, downMillis } as const
           const cancel = { after: "commit", number: commit, isUnsafe: commit % 5 === 0 } as const
           yield* verify({ ...saga, cancel, crash })
