@@ -44,8 +44,8 @@ it.live("the CLI cancels a job, shows it as cancelled, and does not requeue it w
   return Effect.gen(function*() {
     yield* Tenant.transact(Effect.all([Copies.add("running", null), Copies.add("waiting", null)]))
     yield* Copies.accept()
-    assert.include(yield* cli("jobs cancel copies running"), "to stop")
-    assert.strictEqual(yield* cli("jobs cancel copies waiting"), `Cancelled the job "waiting".\n`)
+    assert.include(yield* cli("jobs cancel copies running --yes"), "to stop")
+    assert.strictEqual(yield* cli("jobs cancel copies waiting --yes"), `Cancelled the job "waiting".\n`)
     assert.match(yield* cli("jobs list copies"), /"running" +cancelling .*\n"waiting" +cancelled /)
     assert.notInclude(yield* cli("jobs list copies --without-cancelled"), "waiting")
     assert.match(yield* cli("jobs get copies waiting"), /state:? +cancelled/)

@@ -366,6 +366,10 @@ export const jobOperations = {
   cancel: Operation.mutation("jobs.cancel", {
     arguments: JOB,
     description: "Cancel a pending or running job, and keep its data",
+    confirm: ({ id, type }) =>
+      `Cancel job ${printElement(id)} of type ${
+        printElement(type)
+      }? That undoes nothing which the job has already done.`,
     run: cancelJob,
     report: (state, { id }) =>
       state === "running"
