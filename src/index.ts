@@ -208,7 +208,8 @@ export * as DgenServer from "./DgenServer.ts"
  *
  * A workflow's function sees its events in one recorded order, so `Effect.all`, `race`, `timeout`, `sleep` and forks are
  * durable. It can be replayed from its start after any suspension or crash, so its side effects belong in
- * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
+ * activities. A promise or a use of the store outside an activity stops the execution before it starts.
+ * An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
  * `startTx`, `completeTx` and `interruptTx` act on a workflow in the commit of a handler or of any other transaction.
  *
  * A replay also sees the same `Clock` and `Random`, but a new use of `Random` changes all later numbers. Use `Pool.get`
@@ -305,6 +306,8 @@ export * as Protocol from "./Protocol.ts"
  *
  * Requirements:
  *
+ * - The runtime must include SQLite 3.51.3 or later, because earlier versions can lose commits. On those, the layer logs a
+ *   warning.
  * - The file must be on a local disk, not on a network file system, and its directory must exist.
  * - Within the process, only Node's built-in SQLite may open the file, even to copy it. Closing any other descriptor of
  *   the file releases the process's locks.

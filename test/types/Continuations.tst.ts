@@ -37,7 +37,7 @@ describe("continuations of jobs", () => {
         }),
         Generated: ({ id, outcome }, state) => {
           expect(id).type.toBe<Tuple.Element>()
-          expect(outcome._tag).type.toBe<"Finished" | "Dead" | "Removed">()
+          expect(outcome._tag).type.toBe<"Finished" | "Dead" | "Cancelled" | "Removed">()
           if (outcome._tag === "Finished") expect(outcome.data).type.toBe<{ readonly prompt: string }>()
           return DgenServer.noReply(state)
         },

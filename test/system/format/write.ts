@@ -103,7 +103,9 @@ const recordRoutines = (): void => {
 }
 
 const addFixture = async (): Promise<void> => {
-  if (!/^\d+(?:-[a-z0-9]+)*$/.test(fixture)) refuse("A label is words of lowercase letters and digits, joined by hyphens.")
+  if (!/^\d+(?:-[a-z0-9]+)*$/.test(fixture)) {
+    refuse("A label is words of lowercase letters and digits, joined by hyphens.")
+  }
   if (FIXTURES.includes(fixture)) {
     refuse(
       `The fixture ${fixture} exists, and users have such stores. To save an addition to the format beside it, give the ` +

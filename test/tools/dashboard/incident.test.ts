@@ -1,7 +1,7 @@
 /** Tests what the pages for incidents show and change. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
-import { type Dashboard, Tenant } from "effect-dgen"
+import { Admin, type Dashboard, Tenant } from "effect-dgen"
 import { mailer, Order, orderDetail, orderRoute, seedIncident } from "./incident.ts"
 import { mountDashboard, MUTATION_HEADERS, seedStuckCarts, test, tuidParam, until } from "./support.ts"
 
@@ -24,6 +24,7 @@ describe("the dashboard's API during an incident", () => {
     Effect.gen(function*() {
       yield* seedIncident
       yield* seedStuckCarts()
+      yield* until(Tenant.transact(Admin.servers.get("Cart", ["cart", 1])), ({ deadLetters }) => deadLetters > 0)
       yield* Tenant.transact(Order.castLaterTx("Charge", { cents: 1 }, { tuid: ["poisoned"], delay: "1 day" }))
       const { query } = yield* mount(({ isWrite }) => !isWrite)
       const { items: servers } = JSON.parse((yield* query("servers.list")).text)

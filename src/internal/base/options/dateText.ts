@@ -5,6 +5,8 @@
  * This module does not list the right forms, of which there are very many. It removes the time of day, and checks the
  * numbers and the month's name that remain.
  */
+import * as DateTime from "effect/DateTime"
+import * as Option from "effect/Option"
 
 const MONTHS = [
   "january",
@@ -31,10 +33,12 @@ const monthOf = (word: string): number => MONTHS.findIndex((name) => name.slice(
 const isYear = (digits: string): boolean => digits.length >= 4
 
 const isRealDay = (year: string, month: number, day: string): boolean => {
-  const date = new Date(0)
   // The calendar repeats after 400 years.
-  date.setUTCFullYear(Number(year) % 400, month - 1, Number(day))
-  return date.getUTCMonth() === month - 1 && date.getUTCDate() === Number(day)
+  const parts = { year: 2_000 + Number(year) % 400, month, day: Number(day) }
+  return Option.exists(DateTime.make(parts), (date) => {
+    const real = DateTime.toPartsUtc(date)
+    return real.month === parts.month && real.day === parts.day
+  })
 }
 
 const isNumericDate = ([year = "", month = "", day]: ReadonlyArray<string>): boolean =>

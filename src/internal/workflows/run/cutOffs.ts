@@ -94,13 +94,14 @@ export class CutOffs {
 
   constructor(run: Run) {
     this.#run = run
-    run.loop.fibers.onFork = (fiber) => {
+    const onFork = (fiber: Fiber.Fiber<unknown, unknown>): void => {
       const forker = Fiber.getCurrent()
       if (forker === undefined || !run.loop.fibers.has(forker)) return
       run.branches.addFork(forker, fiber)
       const region = this.#regionOf(forker)
       if (region !== undefined) this.#regions.set(fiber, region)
     }
+    run.loop.fibers.onFork = onFork
   }
 
   /** Returns the work that was cut off, and that which the end of the execution would cut off, as in a detached fork. */
