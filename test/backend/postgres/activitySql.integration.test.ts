@@ -130,7 +130,12 @@ describe("the result of activitySql", () => {
     "violates a deferred constraint": [(schema) => sqlStep(schema, 1, insert(schema, 1)), /SqlError/],
     "runs an activity": [(schema) => sqlStep(schema, 1, step([], "inner")), /"inner".*outside activitySql/],
     "is inside another SQL transaction": [
-      (schema) => SqlClient.SqlClient.use((sql) => Effect.orDie(sql.withTransaction(sqlStep(schema, 1)))),
+      (schema) =>
+        Activity.make({
+          name: "outer",
+          success: Schema.String,
+          execute: SqlClient.SqlClient.use((sql) => Effect.orDie(sql.withTransaction(sqlStep(schema, 1))))
+        }),
       /inside another SQL transaction/
     ],
     "has a result that cannot be encoded": [

@@ -10,7 +10,7 @@ import type { ElementRow } from "../../../src/internal/tools/admin/problems/prob
 import { buildTuple } from "../../base/encoding/tuple/arbitrary.ts"
 import { hex } from "../../base/encoding/tuple/support.ts"
 import { asOlderRelease } from "../../jobs/cancelHints.ts"
-import { acceptNow } from "../../jobs/support.ts"
+import { acceptNow, inOtherProcess } from "../../jobs/support.ts"
 import { seed } from "../../support/seed.ts"
 import { run as runCli } from "../../tools/cli/run.ts"
 import {
@@ -239,17 +239,19 @@ describe("the SQL views", () => {
         ([{ cancelled, dead }]) => `${dead} dead, ${cancelled} cancelled`
       )
       const failNext = Effect.flatMap(acceptNow(Copies), (job) => Tenant.transact(Copies.fail(job!, "broken")))
+      // A layer that accepts a job also repairs the hints, so it must be closed before they become stale.
+      yield* Effect.andThen(Tenant.transact(Copies.add("broken", null)), inOtherProcess(failNext))
       yield* Tenant.transact(
         Effect.forEach([0, 1, 2, 3, 4], (id) => Effect.andThen(Copies.add(id, null), Copies.cancel(id)))
       )
       yield* Tenant.transact(Copies.remove(4))
-      assert.strictEqual(yield* counts, "0 dead, 4 cancelled")
+      assert.strictEqual(yield* counts, "1 dead, 4 cancelled")
 
-      yield* Effect.andThen(asOlderRelease(Copies, Effect.all([Copies.requeue(0), Copies.remove(1)])), failNext)
+      yield* asOlderRelease(Copies, Effect.all([Copies.requeue(0), Copies.remove(1)]))
       assert.strictEqual(yield* counts, "1 dead, 2 cancelled")
 
       // The view cannot tell that this job was not a cancelled one.
-      yield* asOlderRelease(Copies, Copies.remove(0))
+      yield* asOlderRelease(Copies, Copies.remove("broken"))
       assert.strictEqual(yield* counts, "1 dead, 1 cancelled")
       yield* Layer.build(Copies.layerWorker(() => Effect.void))
       yield* until(counts, (text) => text === "0 dead, 2 cancelled")
