@@ -58,8 +58,12 @@ export const listOtherFields = Effect.fnUntraced(function*(
   return fields.filter((field) => !isSameEncoded(field) && !varyingFieldsOf(workflow).includes(field))
 })
 
+/**
+ * A payload never changes, and its caller depends on the execution's existence. A conflict would add nothing, and
+ * `transactWith` cannot check one on a range at every isolation level.
+ */
 const readPayload = (tx: Attempt, address: Address): Effect.Effect<Entry | undefined> =>
-  Effect.map(Chunks.read(tx, keyOf(tx, address, "history", ["payload"])), (row) => row && decodeEntry(row))
+  Effect.map(Chunks.read(tx, keyOf(tx, address, "history", ["payload"]), "snapshot"), (row) => row && decodeEntry(row))
 
 /** Like `listOtherFields`, for the stored payload of an execution. The schema takes its services from `context`. */
 export const readOtherFields = (
