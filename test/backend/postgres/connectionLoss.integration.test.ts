@@ -5,6 +5,7 @@ import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
+import { inOwnRuntime } from "../../support/ownRuntime.ts"
 import { scopedProxy } from "./proxy.ts"
 import { freshSchema, ownServer, run, session, untilRows } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
@@ -165,7 +166,9 @@ describe("a transaction whose session is terminated", () => {
   live("a transaction is applied once when its session is terminated between its reads", () => {
     let attempts = 0
     return Effect.andThen(
-      increment(Effect.suspend(() => ++attempts === 1 ? terminate("state = 'idle in transaction'") : Effect.void)),
+      increment(
+        Effect.suspend(() => ++attempts === 1 ? inOwnRuntime(terminate("state = 'idle in transaction'")) : Effect.void)
+      ),
       Effect.sync(() => assert.isAbove(attempts, 1))
     )
   })
