@@ -59,6 +59,14 @@ describe("the current format", () => {
       assert.deepStrictEqual(missing, [], "Make scenario.ts or crashes.ts write a row of each new table")
     }))
 
+  it("every table has a row in a saved fixture, so that later releases must read it", () => {
+    const saved = new Set(
+      FIXTURES.flatMap((fixture) => readDumps(fixture)).flatMap(Dump.parse).map(({ key }) => Dump.tableOf(key))
+    )
+    const missing = TABLES.filter((table) => !saved.has(table)).map(Dump.nameOf)
+    assert.deepStrictEqual(missing, [], "Add a fixture: npm run fixtures -- LABEL")
+  })
+
   it.live("a running process writes the keys and bytes of the fixture", () =>
     Effect.map(withoutMessageAdditions(runningRows), (rows) => assertSameRows(rows, Dump.parse(read("running.txt")))))
 
