@@ -111,6 +111,7 @@ describe("snippets in the documentation", () => {
     assert.deepStrictEqual([...new Set(files.map(documentOf))], [
       "docs/guides/tutorial.md",
       "docs/how-to/bullmq.md",
+      "docs/how-to/heavy-work.md",
       "docs/how-to/nextjs.md",
       "docs/operations/deploying.md",
       "docs/operations/monitoring.md",
