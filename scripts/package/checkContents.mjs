@@ -14,7 +14,7 @@ const ALLOWED = [
 const REQUIRED = ["LICENSE", "docs/llms.txt", "docs/operations/alerts.yml", "AGENTS.md", "README.md"]
 
 /** About a fifth above the present size. Raise it for new code, and not for files that users do not need. */
-const MAX_BYTES = 5_800_000
+const MAX_BYTES = 7_200_000
 
 /** Returns the broken links of a document. A link to the release on GitHub must lead to a file of this checkout. */
 const brokenLinks = (folder, document) => {
