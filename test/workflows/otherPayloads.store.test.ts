@@ -156,7 +156,15 @@ workflowSuite("a key with another payload", (test) => {
         Flow.toLayer(({ n }) => Effect.as(Later.execute(payload(n)), "paid"))
       ))
       yield* Pay.execute(payload(1))
-      assert.isFalse((yield* Tenant.transact(DgenWorkflow.startTx(Pay, payload(1)))).started)
+      const lines: Array<string> = []
+      for (const n of [1, 2]) {
+        assert.isFalse(
+          (yield* Tenant.transact(DgenWorkflow.startTx(Pay, payload(n))).pipe(collectWarnings(lines))).started
+        )
+      }
+      // The comparison awaits the schema's promise after the commit, outside the guard of the transaction.
+      yield* until(Effect.succeed(lines), (lines) => lines.length > 0)
+      assert.deepStrictEqual(lines.map((line) => line.includes(`differs in "card".`)), [true])
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "paid")
       assert.include(
         (yield* Effect.andThen(start(2), untilStatus("stopped", 2))).problem!.message,

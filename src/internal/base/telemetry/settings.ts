@@ -11,6 +11,7 @@ import * as Logger from "effect/Logger"
 import * as Metric from "effect/Metric"
 import * as References from "effect/References"
 import * as Tracer from "effect/Tracer"
+import { withoutAsyncGuard } from "../runtime/asyncGuard.ts"
 
 const SETTINGS: ReadonlyArray<Context.Reference<any>> = [
   Metric.MetricRegistry,
@@ -40,6 +41,10 @@ export const telemetrySettings = (context: Context.Context<never>): Map<string, 
   for (const reference of SETTINGS) {
     const value = Context.getOrUndefined(context, reference)
     if (value !== undefined) settings.set(reference.key, value)
+  }
+  // In a handler or in a transaction's body, the tracer is a guard, which must not follow the settings to other work.
+  if (settings.has(Tracer.Tracer.key)) {
+    settings.set(Tracer.Tracer.key, withoutAsyncGuard(Context.get(context, Tracer.Tracer)))
   }
   return settings
 }

@@ -66,7 +66,6 @@ export const refuseBody = (context: Context.Context<never>, defect: Error): void
 
 /** Returns the context without the guard of a body. */
 export const leaveBody = <R>(context: Context.Context<R>): Context.Context<R> => {
-  if (Context.get(context, OperationGuard) === undefined) return context
   const clock: BodyClock = Context.get(context, Clock.Clock)
   return context.pipe(
     Context.add(Tracer.Tracer, withoutAsyncGuard(Context.get(context, Tracer.Tracer))),
