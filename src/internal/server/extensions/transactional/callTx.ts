@@ -32,7 +32,6 @@ import * as Tuple from "../../../../Tuple.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
-import { withoutAsyncGuard } from "../../../base/runtime/asyncGuard.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { CurrentWork, isNewRequest } from "../../../base/scheduling/workClass.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
@@ -236,7 +235,6 @@ const leaveSandbox = (tx: Attempt, caller: HandlerInvoker, sandbox: Context.Cont
   Context.mergeAll(
     Context.add(caller.context, CurrentAttempt, tx),
     Context.makeUnsafe<never>(telemetrySettings(sandbox)),
-    Context.make(Tracer.Tracer, withoutAsyncGuard(Context.get(sandbox, Tracer.Tracer))),
     Context.pick(CurrentInvoker, Tracer.ParentSpan)(sandbox as Context.Context<Tracer.ParentSpan>)
   )
 
