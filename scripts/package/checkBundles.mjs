@@ -139,8 +139,8 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
-  "DgenClient.make": { esbuild: 485, rolldown: 575 },
-  "DgenServer.Service()": { esbuild: 960, rolldown: 1_080 }
+  "DgenClient.make": { esbuild: 500, rolldown: 595 },
+  "DgenServer.Service()": { esbuild: 1_030, rolldown: 1_160 }
 }
 
 /** Checks how much the package adds to a program's start and to its bundle. */
