@@ -158,7 +158,7 @@ export const JOB_WAYS: Record<string, () => Way> = {
       () => Effect.never,
       transact(forAll((n) => Effect.andThen(Work.remove(n), Work.add(n, n))))
     ),
-  "dead jobs that are requeued": () => afterFirstAttempt(refuse, transact(forAll(Work.requeue))),
+  "dead jobs that are requeued": () => afterFirstAttempt(refuse, transact(forAll((id) => Work.requeue(id)))),
   "dead jobs of requeueAll": () => afterFirstAttempt(refuse, Work.requeueAll()),
   "jobs whose first owner has crashed": () =>
     withWorker(inOtherProcess(Effect.andThen(

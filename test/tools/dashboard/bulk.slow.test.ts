@@ -71,12 +71,20 @@ const WITH_WORK: Partial<Record<keyof typeof CASES, Fields>> = {
   "servers.purge": { definition: "Cart", prefix: "ada" }
 }
 
+const leaveUnsettled = Effect.gen(function*() {
+  const giveUp = CASES["workflows.giveUp"]
+  const { id } = yield* giveUp as Exclude<typeof giveUp, Fields>
+  yield* transact(Admin.workflows.giveUp("Sale", id!))
+  yield* until(transact(Admin.workflows.unsettled()), ({ items }) => items.length > 0)
+})
+
 // A kill has at most two commits.
 for (const mutation of BULK.filter(({ name }) => name !== "servers.kill")) {
   test(
     `${mutation.name} reports its progress`,
     Effect.gen(function*() {
       yield* seedWork
+      if (mutation.name === "workflows.settleAll") yield* leaveUnsettled
       const input = yield* Input.decodeNamed(mutation, WITH_WORK[mutation.name] ?? CASES[mutation.name] as Fields)
       const texts: Array<string> = []
       yield* runMutation(mutation, input, { tool: "cli" }, (text) => texts.push(text))

@@ -29,6 +29,7 @@ const DRAIN_TIMEOUT_MILLIS = 20 * 60_000
 
 /** The tables of a job type that keep rows after its jobs are removed and its limits cleared. None has a row per key. */
 const PERMANENT = new Set([
+  "cancelled-count",
   "count",
   "deadRetention",
   "fields",
