@@ -67,6 +67,16 @@ const folderRules = Object.entries(FOLDERS).flatMap(([layer, folders]) => {
   ]
 })
 
+/** The files of the core that call a feature. The rest of the core can be read without knowing the features. */
+const FEATURE_CALLERS = [
+  "instance/reads",
+  "actions/outbox",
+  "deadLetters/unhandled",
+  "pipeline/history",
+  "pipeline/indexes",
+  "pipeline/terminate"
+]
+
 /** Declares `Batch`, which carries the index writer from one message to the next. */
 const BATCH_MODEL = `${SERVER}/core/pipeline/model\\.ts$`
 const INDEX_WRITER = `${SERVER}/features/indexes/writer\\.ts$`
@@ -80,15 +90,15 @@ const serverRules = [
   })),
   ...[
     {
-      from: { path: `${SERVER}/core/`, pathNot: [`${SERVER}/core/steps/`, BATCH_MODEL] },
+      from: { path: `${SERVER}/core/`, pathNot: [`${SERVER}/core/(${FEATURE_CALLERS.join("|")})\\.ts$`, BATCH_MODEL] },
       to: { path: `${SERVER}/features/` }
     },
     // The only exception: the model of a batch may import the index writer, and only as a type.
     { from: { path: BATCH_MODEL }, to: { path: `${SERVER}/features/`, pathNot: INDEX_WRITER } },
     { from: { path: BATCH_MODEL }, to: { path: INDEX_WRITER, dependencyTypesNot: ["type-only"] } }
   ].map((imports) => ({
-    name: "server-core-uses-features-through-steps",
-    comment: "In server/core, only steps/ may import a feature. Call the feature from a named step.",
+    name: "server-core-uses-features-in-few-files",
+    comment: `In server/core, only these files may import a feature: ${FEATURE_CALLERS.join(", ")}.`,
     ...imports
   }))
 ]

@@ -65,7 +65,7 @@ export const FAST_PATHS: Record<string, FastPath> = {
   },
   drain: {
     title: "Wait for a draining queue",
-    patch: { file: "server/core/inline/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
+    patch: { file: "server/core/direct/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
     load: servers("started", { callers: 32 })
   },
   guests: guests("Guests", "Add"),
@@ -107,7 +107,7 @@ export const FAST_PATHS: Record<string, FastPath> = {
     patch: { file: "server/state/hashMapDiff.ts", replacements: { "unsharedEntries(old, next)": "undefined" } },
     load: servers("map")
   },
-  warmEvents: warmUpRead("Warm-up read of an event log", "cart", "server/core/steps/reads.ts", {
+  warmEvents: warmUpRead("Warm-up read of an event log", "cart", "server/core/instance/reads.ts", {
     "needsWarmUp(tx)": "false"
   }),
   warmIndex: warmUpRead("Warm-up reads of index entries", "index", "server/features/indexes/writer.ts", {

@@ -57,17 +57,17 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
     "server-features-are-independent"
   ],
   ["internal/server/extensions/changes/a.ts", `import "../admission/a.ts"`, "server-extensions-are-independent"],
-  ["internal/server/core/steps/a.ts", `import "../../features/events/a.ts"`],
+  ["internal/server/core/pipeline/history.ts", `import "../../features/events/a.ts"`],
   [
     "internal/server/core/b.ts",
     `import type { A } from "../features/indexes/writer.ts"`,
-    "server-core-uses-features-through-steps"
+    "server-core-uses-features-in-few-files"
   ],
   [
     "internal/server/core/pipeline/model.ts",
     `import "../../features/indexes/writer.ts"; import type { A } from "../../features/events/a.ts"`,
-    "server-core-uses-features-through-steps",
-    "server-core-uses-features-through-steps"
+    "server-core-uses-features-in-few-files",
+    "server-core-uses-features-in-few-files"
   ],
   ["internal/server/a.ts", "", "every-server-module-has-a-folder"],
   ["internal/server/ninth/a.ts", "", "every-server-module-has-a-folder"],

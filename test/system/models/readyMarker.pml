@@ -133,7 +133,7 @@ done:
   }
 }
 
-/* `server/core/inline/directReads.ts` (readServer). A guest makes one attempt, and otherwise enqueues its call. */
+/* `server/core/direct/directReads.ts` (readServer). A guest makes one attempt, and otherwise enqueues its call. */
 proctype guest() {
   byte seenState
   atomic {
@@ -145,7 +145,7 @@ proctype guest() {
   atomic {
     if
     :: IS_HEADER_UNCHANGED -> handle() /* The handler's cast shares the commit. */
-    :: skip /* The attempt conflicts, or its handler requests an ordinary action: `server/core/steps/hostLimits.ts` (checkHostLimit) */
+    :: skip /* The attempt conflicts, or its handler requests an ordinary action: `server/core/pipeline/hostLimits.ts` (checkHostLimit) */
     fi
 send:
     enqueue(GUEST); append(GUEST); seenState = 0; sent++
@@ -173,7 +173,7 @@ end:
   od
 }
 
-/* A turn handles one message: `server/core/consumer/batch.ts` (runBatch), `server/core/steps/readyMarker.ts` (tryClearReadyMarker). */
+/* A turn handles one message: `server/core/consumer/batch.ts` (runBatch), `server/core/instance/readyMarker.ts` (tryClearReadyMarker). */
 proctype turns(byte me) {
   byte seenState
   bool hasMessage, clears

@@ -9,7 +9,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import type { DefinitionInfo } from "../../queue/inbox.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { NO_THRESHOLDS } from "../core/deadLetters/policy.ts"
-import { breakLock } from "../core/locks/lockedMessage.ts"
+import { breakLock } from "../core/pipeline/lockedMessage.ts"
 import { Headers, ServerKeys } from "../storage/layout.ts"
 
 /** Returns the lock of a server, if it is held. */

@@ -26,7 +26,7 @@
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
  * 5. At most `maxLocked` locked handlers run at a time, each with a lock permit. If none is free, a batch ends before a
- *    message that may lock, and the server waits for a permit (`core/actions/limit.ts`). No turn starts at
+ *    message that may lock, and the server waits for a permit (`core/instance/limit.ts`). No turn starts at
  *    `maxActions`, or while the work gate is closed, which means that the tenant is paused or this process's clock is
  *    wrong.
  * 6. A server that is now placed on another host gets no further turn, unless this host is already waiting for its lock
@@ -62,13 +62,13 @@ import { getIndexKeys } from "../../queue/readyIndex.ts"
 import type { LocalHost } from "../../store/messaging/localHosts.ts"
 import { getStoreLoad } from "../../store/overload/storeLoad.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { Limit } from "../core/actions/limit.ts"
 import { rememberCrash } from "../core/client/recentCrashes.ts"
 import { CurrentExecution } from "../core/client/reentrancy.ts"
 import type { BatchResult } from "../core/consumer/consumerState.ts"
 import { recordRetryTime } from "../core/consumer/pendingWork.ts"
 import type { TurnError } from "../core/consumer/supervisor.ts"
 import { type HostServices, reportUnreadable, signalShutdown } from "../core/instance/instance.ts"
+import { Limit } from "../core/instance/limit.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { notifyExpiry, runExpiry } from "../storage/agenda/expiry.ts"
 import { isHostedTuid } from "../storage/tuid.ts"

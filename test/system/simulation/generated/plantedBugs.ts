@@ -24,7 +24,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "an idempotency record is ignored",
-    file: "server/core/steps/deduplicate.ts",
+    file: "server/core/pipeline/deduplicate.ts",
     text: "IdempotencyRecords.isLive(record, tx.timeMillis, input.sentMillis)",
     replacement: "false",
     seeds: [928, 101],
@@ -42,7 +42,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "a termination does not mark the event log, which therefore never disappears",
-    file: "server/core/steps/terminate.ts",
+    file: "server/core/pipeline/terminate.ts",
     text: "if (events !== undefined)",
     replacement: "if (false)",
     seeds: [1344, 1163],
@@ -51,7 +51,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "the history records only the last message of a batch",
-    file: "server/core/steps/history.ts",
+    file: "server/core/pipeline/history.ts",
     text: "applied.flatMap(",
     replacement: "applied.slice(-1).flatMap(",
     seeds: [1759, 628],

@@ -12,7 +12,7 @@ import type { ActionRequest } from "../../definition/model.ts"
 import { invalidPayload } from "../../storage/payloadErrors.ts"
 import { HandlerCrash, type HandlerResult } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { type DurableActions, encodeDurableActions } from "../steps/outbox.ts"
+import { type DurableActions, encodeDurableActions } from "./outbox.ts"
 
 /** The actions of one message, ready for the commit. */
 export interface PreparedActions {

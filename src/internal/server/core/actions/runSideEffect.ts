@@ -23,7 +23,7 @@ import { CurrentWork } from "../../../base/scheduling/workClass.ts"
 import { completesWithin } from "../../../base/time/clock.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import type { Limit } from "./limit.ts"
+import type { Limit } from "../instance/limit.ts"
 
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 const INTERRUPT_TIMEOUT_MILLIS = 1_000

@@ -40,7 +40,7 @@ export const sendCall = (
   handle?: HandleDispatcher
 ) => {
   const { route, dispatcher } = chooseRoute(target, operation, call.checked, findDispatchers(target, handle))
-  // `send` continues in `localSend.ts` if the server runs here, and otherwise in `hosting/guestCalls.ts`.
+  // `send` continues in `core/direct/localSend.ts` if the server runs here, and otherwise in `hosting/guestCalls.ts`.
   if (dispatcher !== undefined) return dispatcher.send(target.keys.ref, route, call)
   return runCall(target, call, (pending) => deliverQueued(target, pending))
 }

@@ -37,6 +37,7 @@ import { declarePayloadSecrets, hasSecretPayloads } from "../../storage/manifest
 import { checkPayloadSize, invalidPayload, MAX_MESSAGE_BYTES } from "../../storage/payloadErrors.ts"
 import { isCurrentServer, type ServerAccess } from "../../storage/serverAccess.ts"
 import type { ClientTarget, Recipient } from "../../storage/target.ts"
+import { Occupancy } from "../instance/occupancy.ts"
 import {
   findOriginal,
   isKeyIndexed,
@@ -45,8 +46,7 @@ import {
   type Outgoing,
   type Resent,
   withoutResent
-} from "../steps/resent.ts"
-import { Occupancy } from "./occupancy.ts"
+} from "./resent.ts"
 import { checkSendOptions, SEND_OPTIONS } from "./sendOptions.ts"
 
 /**
@@ -176,7 +176,7 @@ export const roundTripPayload = (
 }
 
 /**
- * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength` (`occupancy.ts`). The length is read
+ * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength` (`core/instance/occupancy.ts`). The length is read
  * with snapshot reads, so enqueues never conflict, and an unlimited queue needs no read. A handler that casts to its own
  * server is exempt, because that queue cannot shrink until the handler succeeds.
  */

@@ -15,14 +15,14 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { QueueFull, ServerStopped } from "../../definition/errors/errors.ts"
 import { type InvalidPayload, type PayloadTooLarge, type WouldDeadlock } from "../../definition/errors/errors.ts"
 import type { ClientTarget } from "../../storage/target.ts"
-import { withdrawAfterDeadline } from "../steps/expiredMessages.ts"
-import { awaitDequeue, type Resent } from "../steps/resent.ts"
+import { withdrawAfterDeadline } from "../deadLetters/expiredMessages.ts"
+import { Occupancy } from "../instance/occupancy.ts"
 import { encodeMessage, getSendMetadata, makeCallPrecheck } from "./enqueue.ts"
-import { Occupancy } from "./occupancy.ts"
 import { awaitOriginalReply, awaitReply, type PendingCall } from "./pendingCall.ts"
 import { detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
+import { awaitDequeue, type Resent } from "./resent.ts"
 
 type Reply = Effect.Effect<
   Uint8Array,

@@ -39,7 +39,7 @@ export interface CallDispatcher {
   mayRunInline(): boolean
   /**
    * Sends a call, and returns its decoded reply. `api/handle.ts` and `hosting/activationTable.ts` implement it: they
-   * pass the server's instance to `sendOnRoute` (`localSend.ts`), or on the `guest` route to `sendAsGuest`.
+   * pass the server's instance to `sendOnRoute` (`core/direct/localSend.ts`), or on the `guest` route to `sendAsGuest`.
    */
   send(server: ServerRef, route: Route, call: OutgoingCall): Effect.Effect<unknown, unknown>
 }

@@ -36,7 +36,7 @@ import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import { HandlerInvoker } from "../handlers/purity.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
-import { indexInitialState } from "../steps/indexes.ts"
+import { indexInitialState } from "../pipeline/indexes.ts"
 import { consume } from "./consumer.ts"
 import type { QueueSampler } from "./queueSampler.ts"
 

@@ -16,8 +16,8 @@ import type { ServerKeys } from "../../storage/layout.ts"
 import * as TimerMessages from "../../storage/timers/messages.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
-import { recordUnhandled } from "../steps/unhandled.ts"
 import type { Verdict } from "./policy.ts"
+import { recordUnhandled } from "./unhandled.ts"
 
 /** A message that is being dead-lettered. */
 export interface NewDeadLetter {

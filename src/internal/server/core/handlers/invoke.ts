@@ -103,7 +103,7 @@ export interface IncomingMessage {
   readonly timer: { readonly id: string; readonly due: number } | undefined
   /** The idempotency key. */
   readonly key: string | undefined
-  /** The store key of the idempotency record, once it has been packed (`core/steps/deduplicate.ts`). */
+  /** The store key of the idempotency record, once it has been packed (`core/pipeline/deduplicate.ts`). */
   recordKey?: Uint8Array | undefined
   readonly expiresMillis?: number | undefined
   /** When the message was sent, if it was queued. */

@@ -37,10 +37,10 @@ import { recordLoadFailure } from "../../storage/loadFailure.ts"
 import { decodeError } from "../../storage/state.ts"
 import type { ClientTarget } from "../../storage/target.ts"
 import { decodeTuid } from "../../storage/tuid.ts"
-import type { Limit } from "../actions/limit.ts"
-import { Occupancy } from "../client/occupancy.ts"
 import { resetGauges } from "./gauges.ts"
+import type { Limit } from "./limit.ts"
 import { Mutex } from "./mutex.ts"
+import { Occupancy } from "./occupancy.ts"
 import { StateEntry } from "./stateCache.ts"
 
 /** The state shared by the parts of a running server. */

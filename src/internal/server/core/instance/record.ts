@@ -41,9 +41,9 @@ import {
 import { replicateWrites } from "../../storage/stateReplica.ts"
 import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
 import type { HandlerInvoker } from "../handlers/purity.ts"
-import { catalogKey, eventLogReads } from "../steps/reads.ts"
 import { type ServerInstance, UnreadableState } from "./instance.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
+import { catalogKey, eventLogReads } from "./reads.ts"
 
 // --- Loading ---
 
@@ -250,7 +250,7 @@ const cacheOnPreCommit = (
   state: unknown,
   stored: ServerRecord["stored"]
 ): ServerRecord => {
-  // After a streak of cache hits, inline calls assume the header without reading it (`../inline/directReads.ts`).
+  // After a streak of cache hits, inline calls assume the header without reading it (`../direct/directReads.ts`).
   // Only that needs the packed bytes. Otherwise the empty `NO_ROWS` saves memory, and still marks the state as packed.
   const packedState = header.packedState && (server.hitStreak > 0 ? toCachedForm(header.packedState) : NO_ROWS)
   const record = { header: { ...header, packedState }, state, stored }

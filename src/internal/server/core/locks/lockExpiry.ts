@@ -26,8 +26,8 @@ import { holdsLock, type ServerHeader, type ServerLock, tryDecode } from "../../
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "../consumer/consumerState.ts"
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
 import type { ServerInstance } from "../instance/instance.ts"
+import { breakLock } from "../pipeline/lockedMessage.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
-import { breakLock } from "./lockedMessage.ts"
 
 /**
  * Breaks the lock if it has expired. Otherwise returns an `Idle` result, which makes the consumer wait

@@ -50,13 +50,13 @@ import {
   validateLockedOutcome
 } from "../handlers/invoke.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
+import { prefetchHistory } from "../instance/reads.ts"
+import { isHostedAndDrained, tryClearReadyMarker } from "../instance/readyMarker.ts"
 import { decodeHeaderOrUnreadable, type LoadedRecord, loadRecord } from "../instance/record.ts"
 import { applyMessages } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
+import { clearLockedMessage, endLock, hasStoredMessage, messageOfLock } from "../pipeline/lockedMessage.ts"
 import { type AcquiredLock, type AppliedMessage, BatchProgress, type Delivery } from "../pipeline/model.ts"
-import { prefetchHistory } from "../steps/reads.ts"
-import { isHostedAndDrained, tryClearReadyMarker } from "../steps/readyMarker.ts"
-import { clearLockedMessage, endLock, hasStoredMessage, messageOfLock } from "./lockedMessage.ts"
 
 /** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
 export const MAX_RERUNS = 5

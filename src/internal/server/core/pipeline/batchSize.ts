@@ -3,7 +3,7 @@
  * no further handler after its time limit or `MAX_BATCH_BYTES`.
  *
  * A larger batch saves commits, but delays its first reply. A look-ahead is a trial run of the batch that only
- * prefetches what its handlers read (`core/steps/lookAhead.ts`).
+ * prefetches what its handlers read (`core/pipeline/lookAhead.ts`).
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"

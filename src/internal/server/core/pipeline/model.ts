@@ -15,11 +15,11 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { IndexWriter } from "../../features/indexes/writer.ts"
 import type { ServerLock } from "../../storage/header.ts"
 import type { ServerRecord } from "../../storage/state.ts"
-import type { Limit } from "../actions/limit.ts"
 import type { PreparedActions } from "../actions/prepare.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
 import { type HandlerInvoker, LogBuffer } from "../handlers/purity.ts"
 import type { ServerInstance } from "../instance/instance.ts"
+import type { Limit } from "../instance/limit.ts"
 import type { LoadedRecord } from "../instance/record.ts"
 
 /** One message as its source passes it to the pipeline. */

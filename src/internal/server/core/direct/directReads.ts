@@ -19,10 +19,10 @@ import { ServerKilled } from "../../definition/errors/errors.ts"
 import * as Header from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
+import { prefetchHistory } from "../instance/reads.ts"
 import { decodeHeaderOrUnreadable } from "../instance/record.ts"
+import { idempotencyPrefetchKeys } from "../pipeline/deduplicate.ts"
 import type { Delivery } from "../pipeline/model.ts"
-import { idempotencyPrefetchKeys } from "../steps/deduplicate.ts"
-import { prefetchHistory } from "../steps/reads.ts"
 
 export interface ServerStatus {
   /** `undefined` for a new hosted server. */

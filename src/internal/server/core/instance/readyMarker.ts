@@ -12,7 +12,7 @@ import { clearReady } from "../../../queue/readyIndex.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
 import { decodeAlarm } from "../../storage/agenda/row.ts"
-import type { ServerInstance } from "../instance/instance.ts"
+import type { ServerInstance } from "./instance.ts"
 
 /** Returns the time of a hosted server's next timer, or `Infinity`. */
 export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt): Effect.Effect<number> =>

@@ -15,7 +15,7 @@ import { logError } from "../../../base/telemetry/logging.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { type EncodedReply, InvalidReply, ReplyTooLarge } from "../client/replyCodec.ts"
 import { type HandlerResult, type IncomingMessage, unchangedResult } from "../handlers/invoke.ts"
-import type { Batch } from "../pipeline/model.ts"
+import type { Batch } from "./model.ts"
 
 /** What a message found before its handler ran. */
 export interface BeforeHandler {

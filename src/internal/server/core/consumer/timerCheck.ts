@@ -9,10 +9,10 @@ import * as Result from "effect/Result"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import { fireDueTimers } from "../../storage/timers/fire.ts"
-import type { ConsumerState } from "../consumer/consumerState.ts"
-import type { DecodedEnvelope } from "../consumer/undecodable.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { readAlarmMillis } from "./readyMarker.ts"
+import { readAlarmMillis } from "../instance/readyMarker.ts"
+import type { ConsumerState } from "./consumerState.ts"
+import type { DecodedEnvelope } from "./undecodable.ts"
 
 /** Interval at which a busy consumer checks for timers that other transactions have set. */
 const TIMER_CHECK_INTERVAL_MILLIS = 1_000

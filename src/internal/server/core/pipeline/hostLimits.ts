@@ -16,8 +16,8 @@ import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import type { PreparedActions } from "../actions/prepare.ts"
 import type { ConsumerState } from "../consumer/consumerState.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
-import { GuestCrash, LimitCrash } from "../pipeline/failures.ts"
-import type { Batch } from "../pipeline/model.ts"
+import { GuestCrash, LimitCrash } from "./failures.ts"
+import type { Batch } from "./model.ts"
 
 /** Returns whether a queued message may run now. One that may lock takes the host's lock permit, if one is free. */
 export const tryAcquireLockPermit = (tx: Attempt, consumer: ConsumerState, input: IncomingMessage): boolean => {

@@ -13,10 +13,10 @@ import * as Replies from "../client/replyCodec.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import { unchangedResult } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import type { AppliedMessage, Batch, Delivery } from "../pipeline/model.ts"
-import { sendReply } from "../pipeline/reply.ts"
 import { deduplicate, type DeduplicationResult } from "./deduplicate.ts"
 import { updateIndexes } from "./indexes.ts"
+import type { AppliedMessage, Batch, Delivery } from "./model.ts"
+import { sendReply } from "./reply.ts"
 
 /**
  * Returns the result of a dropped message, or `undefined` if its handler must run. Opens the idempotency record of a

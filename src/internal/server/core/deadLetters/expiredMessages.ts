@@ -1,5 +1,5 @@
 /**
- * Drops queued messages whose `timeToLive` has ended, where the usual check before the handler (`drop.ts`) would
+ * Drops queued messages whose `timeToLive` has ended, where the usual check before the handler (`core/pipeline/drop.ts`) would
  * not be reached: `init` may crash, the message cannot be decoded, or no consumer runs. In the last case the caller
  * withdraws its own message from the queue, and so gets `MessageExpired` instead of a timeout that leaves the result
  * open.
@@ -33,7 +33,7 @@ import { ServerKeys } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
-import { describeDeadLetter, type NewDeadLetter, storeDeadLetter } from "../deadLetters/requeue.ts"
+import { describeDeadLetter, type NewDeadLetter, storeDeadLetter } from "./requeue.ts"
 import { recordUnhandled } from "./unhandled.ts"
 
 /**

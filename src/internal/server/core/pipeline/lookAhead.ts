@@ -24,9 +24,9 @@ import type { HandlerCrash } from "../handlers/invoke.ts"
 import type { UnreadableState } from "../instance/instance.ts"
 import { type ServerInstance } from "../instance/instance.ts"
 import type { LoadedRecord } from "../instance/record.ts"
-import { applyInContext } from "../pipeline/applyMessage.ts"
-import { type AppliedMessage, type Batch, BatchProgress, type Delivery, type MessageSource } from "../pipeline/model.ts"
+import { applyInContext } from "./applyMessage.ts"
 import { unhandled } from "./drop.ts"
+import { type AppliedMessage, type Batch, BatchProgress, type Delivery, type MessageSource } from "./model.ts"
 
 /** Number of messages after which a look-ahead ends if they all read what the waiting message reads. */
 const PROBED_MESSAGES = 2

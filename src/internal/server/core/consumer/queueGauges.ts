@@ -4,9 +4,9 @@ import type * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
 import { recordActivity } from "../../../store/monitoring/activityRecorder.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import type { ConsumerState } from "../consumer/consumerState.ts"
 import { type QueueSample, recordGauges } from "../instance/gauges.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
+import type { ConsumerState } from "./consumerState.ts"
 
 /**
  * Interval between measurements of the queue length. A measurement of a long queue costs a round trip, and one per second

@@ -24,7 +24,7 @@ import { removeFromServerList, type ServerRecord } from "../../storage/state.ts"
 import { hasStateRows, notifyDeleted } from "../../storage/stateWrite.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
-import type { Batch } from "../pipeline/model.ts"
+import type { Batch } from "./model.ts"
 
 /**
  * Terminates a server in this transaction. `state` is the last state before termination, which the batch's actions

@@ -8,7 +8,7 @@ import { currentTraceContext, spanTraceContext } from "../../../base/telemetry/t
 import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
 import { traceToStore } from "../../../store/transaction/strictMode.ts"
 import { appendHistory, clearHistory, type NewEntry, resizeAndAppend } from "../../features/history/storage.ts"
-import type { AppliedMessage, Batch } from "../pipeline/model.ts"
+import type { AppliedMessage, Batch } from "./model.ts"
 
 /** Records a batch, after its state has been written. Also applies a change of the definition's `history`. */
 export const recordHistory = (batch: Batch): Effect.Effect<void> => {

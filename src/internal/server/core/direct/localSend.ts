@@ -23,13 +23,7 @@ import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } 
 import type { MessageKind } from "../../definition/model.ts"
 import type { PriorityError } from "../../definition/types/api.ts"
 import { serverIdentity } from "../../storage/layout.ts"
-import { failWithStop, onServerEnd } from "../consumer/shutdown.ts"
-import type { DirectBatcher } from "../inline/directBatch.ts"
-import type { DirectMessage, MessageProgress } from "../inline/directResult.ts"
-import { inlineCallsOf } from "../inline/inlineCalls.ts"
-import { outOfBandMessagesOf } from "../inline/outOfBandMessages.ts"
-import { isEnded, type ServerInstance, stopKilled } from "../instance/instance.ts"
-import * as Clients from "./client.ts"
+import * as Clients from "../client/client.ts"
 import {
   type CheckedMessage,
   checkMessage,
@@ -37,14 +31,20 @@ import {
   encodeMessage,
   enqueueCasts,
   roundTripPayload
-} from "./enqueue.ts"
-import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "./pendingCall.ts"
-import { deliverQueued, enqueueAndAwaitReply } from "./queuedCall.ts"
-import * as Replies from "./replyCodec.ts"
-import type { OwnerRoute } from "./route.ts"
-import { inSendSpan } from "./sendSpan.ts"
+} from "../client/enqueue.ts"
+import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "../client/pendingCall.ts"
+import { deliverQueued, enqueueAndAwaitReply } from "../client/queuedCall.ts"
+import * as Replies from "../client/replyCodec.ts"
+import type { OwnerRoute } from "../client/route.ts"
+import { inSendSpan } from "../client/sendSpan.ts"
+import { failWithStop, onServerEnd } from "../consumer/shutdown.ts"
+import { isEnded, type ServerInstance, stopKilled } from "../instance/instance.ts"
+import type { DirectBatcher } from "./directBatch.ts"
+import type { DirectMessage, MessageProgress } from "./directResult.ts"
+import { inlineCallsOf } from "./inlineCalls.ts"
+import { outOfBandMessagesOf } from "./outOfBandMessages.ts"
 
-/** Sends a call in the way that `route.ts` has chosen for it, and returns its decoded reply. */
+/** Sends a call in the way that `core/client/route.ts` has chosen for it, and returns its decoded reply. */
 export const sendOnRoute = (
   server: ServerInstance,
   route: OwnerRoute,

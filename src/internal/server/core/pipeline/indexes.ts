@@ -21,8 +21,8 @@ import type { ServerHeader } from "../../storage/header.ts"
 import { rejectedState } from "../../storage/stateSize.ts"
 import type { Recipient } from "../../storage/target.ts"
 import { HandlerCrash, type HandlerResult, type IncomingMessage, unchangedResult } from "../handlers/invoke.ts"
-import type { Batch } from "../pipeline/model.ts"
-import { timeEncoding } from "../pipeline/slowEncoding.ts"
+import type { Batch } from "./model.ts"
+import { timeEncoding } from "./slowEncoding.ts"
 
 /** Returns the handler's result, or the failure that replaces it after a `UniqueViolation`. */
 export const updateIndexes = (
