@@ -11,7 +11,7 @@
  */
 import type { YieldableError } from "effect/Cause"
 import * as Schema from "effect/Schema"
-import { tryOr } from "./internal/base/diagnostics/formatValue.ts"
+import { tryOr } from "./internal/base/diagnostics/safeInspection.ts"
 
 const TypeId = "~effect-dgen/BackendError"
 

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import { type Backend, Tuple } from "effect-dgen"
-import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
+import { singleKeyRange } from "../../src/internal/base/encoding/singleKey.ts"
 import { speculate } from "../../src/internal/store/transaction/reads/speculation.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { between, bytes, commit, get, outcome, point, put, range, withDriver, write } from "../support/driver.ts"
@@ -29,7 +29,7 @@ export const withSpeculativeReads = <A, E>(backend: Service, end: (driver: Drive
 export const speculateAbsent = (key: Tuple.Tuple) =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const packed = Tuple.pack(key, tx.keyspace.userPrefix)
-    speculate(tx, Bytes.singleKeyRange(packed), undefined)
+    speculate(tx, singleKeyRange(packed), undefined)
     assert.strictEqual(tx.hasSpeculated, tx.maySpeculate)
     return Effect.map(tx.get(packed), (value) => value === undefined)
   })

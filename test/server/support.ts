@@ -2,7 +2,7 @@
 import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
-import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
+import { singleKeyRange } from "../../src/internal/base/encoding/singleKey.ts"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { QueuedKeys } from "../../src/internal/server/storage/idempotency/queuedKeys.ts"
 import { LongReplies, OpenRecords, Records } from "../../src/internal/server/storage/idempotency/records.ts"
@@ -127,7 +127,7 @@ export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
           mutations,
           readConflicts: [],
           writeConflicts: mutations.map((mutation) =>
-            mutation.op === "clearRange" ? mutation : Bytes.singleKeyRange(mutation.key)
+            mutation.op === "clearRange" ? mutation : singleKeyRange(mutation.key)
           ),
           watches: []
         }, () => {}),

@@ -7,7 +7,7 @@
  * longer needs for timers.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../base/encoding/bytes.ts"
+import { singleKeyRange } from "../base/encoding/singleKey.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import * as DeadLetters from "./deadLetters.ts"
 import * as Envelopes from "./envelope.ts"
@@ -52,7 +52,7 @@ const discardPage = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, fr
       return { count: removed.length, cursor }
     }
     // The page is a snapshot read, and no dead letter may be added or requeued unseen.
-    tx.addReadConflict(Bytes.singleKeyRange(counter))
+    tx.addReadConflict(singleKeyRange(counter))
     for (const { message } of items) yield* releaseTimer(tx, keys, message)
   }
   yield* keys.timers.afterRelease(tx)

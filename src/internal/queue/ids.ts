@@ -8,6 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
+import { singleKeyRange } from "../base/encoding/singleKey.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
@@ -48,7 +49,7 @@ export const rangeForId = (prefix: Uint8Array, id: string): Tuple.KeyRange | und
   if (id.startsWith(INVALID_KEY_ID_PREFIX)) {
     const hex = id.slice(INVALID_KEY_ID_PREFIX.length)
     return /^([0-9a-f]{2})+$/.test(hex)
-      ? Bytes.singleKeyRange(Bytes.concat(prefix, Bytes.fromHex(hex)))
+      ? singleKeyRange(Bytes.concat(prefix, Bytes.fromHex(hex)))
       : undefined
   }
   const stamp = parseStamp(id)

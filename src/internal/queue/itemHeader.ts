@@ -16,6 +16,7 @@ import { formatCause, formatThrownMessage } from "../base/diagnostics/formatErro
 import { sanitizeText } from "../base/diagnostics/sanitize.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../base/encoding/codec.ts"
+import { readUint32, writeUint32 } from "../base/encoding/fixedWidth.ts"
 import { intrinsicLength } from "../base/encoding/tuple/element.ts"
 import { isCount, isTime } from "../store/table/limits.ts"
 
@@ -80,7 +81,7 @@ const NO_HEADER: DecodedHeader = { attempts: 0, length: 0 }
 /** Decodes an item's header. A corrupt value that is too short for a header is treated as having none. */
 export const decodeHeader = (bytes: Uint8Array): DecodedHeader => {
   if (bytes.length < ATTEMPTS_BYTES) return NO_HEADER
-  const first = Bytes.readUint32(bytes, 0)
+  const first = readUint32(bytes, 0)
   if (first <= MAX_ATTEMPTS) return { attempts: first, length: ATTEMPTS_BYTES }
   const hasFirstSeen = first >= FIRST_SEEN_FLAG
   const length = hasFirstSeen ? ATTEMPTS_BYTES + TIME_BYTES : ATTEMPTS_BYTES
@@ -129,7 +130,7 @@ export const withHeader = (message: Uint8Array, header: ItemHeader): Uint8Array 
   const length = details === undefined ? offset : offset + LENGTH_BYTES + details.length
   const bytes = Bytes.allocUnsafe(length + intrinsicLength(message))
   const flags = (firstSeenMillis === undefined ? 0 : FIRST_SEEN_FLAG) + (details === undefined ? 0 : DETAILS_FLAG)
-  Bytes.writeUint32(bytes, 0, Math.min(MAX_ATTEMPTS, attempts) + flags)
+  writeUint32(bytes, 0, Math.min(MAX_ATTEMPTS, attempts) + flags)
   if (firstSeenMillis !== undefined) viewOf(bytes).setFloat64(ATTEMPTS_BYTES, firstSeenMillis)
   if (details !== undefined) {
     viewOf(bytes).setUint16(offset, details.length)

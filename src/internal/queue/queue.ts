@@ -16,6 +16,7 @@ import type { KeyValue } from "../../Backend.ts"
 import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import * as Counters from "../base/encoding/counters.ts"
+import { keyAfter, singleKeyRange } from "../base/encoding/singleKey.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
@@ -107,7 +108,7 @@ export interface QueueHead {
 export const peekBatch = (tx: Attempt, keys: QueueKeys, limit: number): Effect.Effect<QueueHead> => {
   const { begin, end } = keys.allItems
   const readPage = (earlier: ReadonlyArray<KeyValue>, rowLimit: number): Effect.Effect<QueueHead> => {
-    const from = earlier.length === 0 ? begin : Bytes.keyAfter(earlier.at(-1)!.key)
+    const from = earlier.length === 0 ? begin : keyAfter(earlier.at(-1)!.key)
     return Effect.flatMapEager(tx.getRange(from, end, { limit: rowLimit, snapshot: true }), (page) => {
       const rows = earlier.length === 0 ? page : [...earlier, ...page]
       const isLastPage = page.length < rowLimit
@@ -154,7 +155,7 @@ export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
 export const clearCountersIfEmpty = (tx: Attempt, keys: QueueKeys): Effect.Effect<void> =>
   Effect.map(allReads([tx.get(keys.push, "snapshot"), tx.get(keys.pop)]), ([pushed, popped]) => {
     if (pushed === undefined || Counters.decodeBigInt(pushed) !== Counters.decodeBigInt(popped)) return
-    tx.addReadConflict(Bytes.singleKeyRange(keys.push))
+    tx.addReadConflict(singleKeyRange(keys.push))
     tx.clear(keys.push)
     tx.clear(keys.pop)
   })

@@ -13,6 +13,8 @@
  */
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
+import { hashString } from "../base/encoding/hashString.ts"
+import { singleKeyRange } from "../base/encoding/singleKey.ts"
 import { unpackOrEmpty } from "../base/encoding/unpackOrEmpty.ts"
 import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
@@ -64,7 +66,7 @@ export const shardPrefixes = (indexes: IndexKeys): ReadonlyArray<Uint8Array> =>
 
 /** Returns the FNV-1a hash of `bytes`, passed through a final bit mixer, as an unsigned 32-bit integer. */
 export const hash = (bytes: Uint8Array, seed?: number): number => {
-  let value = Bytes.hash(Bytes.toLatin1(bytes), seed)
+  let value = hashString(Bytes.toLatin1(bytes), seed)
   value = Math.imul(value ^ (value >>> 16), 0x85ebca6b)
   value = Math.imul(value ^ (value >>> 13), 0xc2b2ae35)
   return (value ^ (value >>> 16)) >>> 0
@@ -119,7 +121,7 @@ export const markReady = (tx: Attempt, ref: ServerRef, awaitedUntilMillis = 0): 
  */
 export const clearReady = (tx: Attempt, { readyKey }: ServerRef): boolean => {
   if (tx.hasSet(readyKey)) return false
-  tx.addReadConflict(Bytes.singleKeyRange(readyKey))
+  tx.addReadConflict(singleKeyRange(readyKey))
   tx.clear(readyKey)
   return true
 }

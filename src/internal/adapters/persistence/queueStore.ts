@@ -22,7 +22,7 @@ import * as Scope from "effect/Scope"
 import { TokenParsed } from "effect/workflow/DurableDeferred"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun } from "../../base/runtime/dryRun.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -157,7 +157,7 @@ const removeEndedJobs = Effect.fnUntraced(function*(
         const entries = yield* readEnded(jobScope, state, { begin, before, limit, snapshot: true })
         yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
         yield* removeEach(jobScope, entries, state)
-        return entries.length < limit ? undefined : Bytes.keyAfter(entries.at(-1)!.key)
+        return entries.length < limit ? undefined : keyAfter(entries.at(-1)!.key)
       }))
   const remove = (begin?: Uint8Array) => transact(tenant, removeBatch(begin), { workClass: "cleanup" })
   let next = yield* remove()

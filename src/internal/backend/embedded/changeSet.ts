@@ -3,7 +3,7 @@
  * transactions to revalidate and which watched keys to re-read. A set may include unchanged keys, but never omits a
  * changed key.
  */
-import { lowerBound } from "../../base/encoding/bytes.ts"
+import { lowerBound } from "../../base/collections/binarySearch.ts"
 import { overlaps, type ResolvedWrites, type StringRange } from "./pendingCommit.ts"
 
 export interface ChangeSet {

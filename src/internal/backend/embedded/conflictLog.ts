@@ -9,6 +9,7 @@
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { SingleKeyRange } from "../../base/encoding/singleKey.ts"
 import { containsKey, keyRange, type OptionalValue, overlaps, type StringRange } from "./pendingCommit.ts"
 
 /** The writes of one accepted commit, which need not be durable yet. */
@@ -22,7 +23,7 @@ export interface LoggedCommit {
 
 /** Converts the bounds of a range to latin1 strings. */
 export const toStringRange = (range: KeyRange): StringRange =>
-  range instanceof Bytes.SingleKeyRange
+  range instanceof SingleKeyRange
     ? keyRange(range.latin1)
     : { begin: Bytes.toLatin1(range.begin), end: Bytes.toLatin1(range.end) }
 

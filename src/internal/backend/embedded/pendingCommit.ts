@@ -10,6 +10,7 @@ import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
+import { writeUint32 } from "../../base/encoding/fixedWidth.ts"
 import { compareKeys, type Direction } from "../shared/sortedMap.ts"
 import { sameValue, VERSIONSTAMP_BYTES } from "../shared/values.ts"
 
@@ -59,8 +60,8 @@ export interface PendingCommit {
 /** Encodes a version as a 10-byte versionstamp. */
 export const toVersionstamp = (version: number): Uint8Array => {
   const stamp = new Uint8Array(VERSIONSTAMP_BYTES)
-  Bytes.writeUint32(stamp, 0, Math.floor(version / 2 ** 32))
-  Bytes.writeUint32(stamp, 4, version)
+  writeUint32(stamp, 0, Math.floor(version / 2 ** 32))
+  writeUint32(stamp, 4, version)
   return stamp
 }
 

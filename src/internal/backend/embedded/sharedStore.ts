@@ -7,7 +7,7 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
-import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../base/diagnostics/safeInspection.ts"
 import { recognizeCopies } from "../../base/platform/acrossCopies.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
 import type { ChangeSet } from "./changeSet.ts"

@@ -20,8 +20,9 @@
 import * as Effect from "effect/Effect"
 import type { Directory } from "../../../Backend.ts"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { isError } from "../../base/platform/realms.ts"
 import { RESERVED_PREFIX, toPrefix } from "../shared/directory.ts"
@@ -65,7 +66,7 @@ const requireNoFence = (
   prefix: Uint8Array | undefined
 ): Promise<void> => {
   if (prefix === undefined) return Promise.resolve()
-  transaction.addReadConflictRange(prefix, Bytes.keyAfter(prefix))
+  transaction.addReadConflictRange(prefix, keyAfter(prefix))
   return transaction.snapshot().get(prefix).then((marker) => {
     const mismatch = checkFence(subject, marker)
     if (mismatch !== undefined) throw mismatch
@@ -179,7 +180,7 @@ const prepareSessionFor = Effect.fnUntraced(function*(
   session.readVersionCache.advance(yield* retryIdempotent(session.readOnce((snapshot) => snapshot.getReadVersion())))
   // A directory that other software has created has a prefix of another form, which the session cannot derive from a
   // key.
-  const isOwnPrefix = markerOf(Bytes.keyAfter(prefix))?.length === prefix.length
+  const isOwnPrefix = markerOf(keyAfter(prefix))?.length === prefix.length
   if (!isOwnPrefix) session.foreignPrefixes.add(Bytes.toLatin1(prefix))
   session.restoreDetector.track(path, prefix, marker)
   return prefix

@@ -9,7 +9,7 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import { backendError } from "../shared/errors.ts"
 
 /**

@@ -45,6 +45,7 @@ import type {
 } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { firstKeyOf } from "../shared/directory.ts"
 import {
   findSpeculativeRead,
@@ -304,7 +305,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       if (!more || remaining <= 0 || last === undefined) return Effect.succeed(rows)
       return direction === "reverse"
         ? this.#readRange(begin, last, remaining, direction, iteration + 1, rows)
-        : this.#readRange(Bytes.keyAfter(last), end, remaining, direction, iteration + 1, rows)
+        : this.#readRange(keyAfter(last), end, remaining, direction, iteration + 1, rows)
     })
   }
 
@@ -327,7 +328,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
         transaction.addReadConflictRange(begin, end)
       }
       if (this.#formatMarkerKey !== undefined) {
-        transaction.addReadConflictRange(this.#formatMarkerKey, Bytes.keyAfter(this.#formatMarkerKey))
+        transaction.addReadConflictRange(this.#formatMarkerKey, keyAfter(this.#formatMarkerKey))
       }
       for (const mutation of request.mutations) applyMutation(this.#session.fdb, transaction, mutation)
     } catch (cause) {

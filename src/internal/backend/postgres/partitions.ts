@@ -8,6 +8,7 @@
 import type { KeyRange } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { SingleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { invalidArgumentError } from "./errors.ts"
 import { hmac } from "./notifications/hmac.ts"
@@ -66,7 +67,7 @@ export const isWithinPartition = (partition: Partition, { begin, end }: KeyRange
 /** Returns the partition that contains a range. Throws if the range spans partitions. */
 export const partitionOfRange = (range: KeyRange): Partition => {
   const partition = partitionOf(range.begin)
-  if (range instanceof Bytes.SingleKeyRange || isWithinPartition(partition, range)) return partition
+  if (range instanceof SingleKeyRange || isWithinPartition(partition, range)) return partition
   throw invalidArgumentError("the key range spans several directories. Read or clear each directory separately")
 }
 

@@ -23,6 +23,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { retryIdempotent } from "./retries.ts"
 
@@ -73,7 +74,7 @@ interface PreparedCommit<A> {
 /** Returns the ranges that mutations write. A versionstamped key has none here, because only the driver knows the final key. */
 export const writeConflictsOf = (mutations: ReadonlyArray<Mutation>): ReadonlyArray<KeyRange> =>
   mutations.filter(({ op }) => op !== "versionstampedKey").map((mutation) =>
-    mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Bytes.singleKeyRange(mutation.key)
+    mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : singleKeyRange(mutation.key)
   )
 
 /** The outcome of a transaction that only reads. */
@@ -136,7 +137,7 @@ const prepareOpen = Effect.fnUntraced(function*(
     return {
       value: prefix,
       mutations: [{ op: "set", key, value: prefix }, { op: "set", key: usedKey(prefix), value: new Uint8Array(0) }],
-      reads: [key, usedKey(prefix), REMOVALS_KEY].map((read) => Bytes.singleKeyRange(read))
+      reads: [key, usedKey(prefix), REMOVALS_KEY].map((read) => singleKeyRange(read))
     }
   }
 })
@@ -161,7 +162,7 @@ const prepareRemove = Effect.fnUntraced(function*(
     mutations.push({ op: "clear", key }, { op: "clearRange", begin: descendants.begin, end: descendants.end })
     mutations.push({ op: "add", key: REMOVALS_KEY, operand: Counters.PLUS_ONE })
   }
-  return { value: prefixes, mutations, reads: [Bytes.singleKeyRange(key), descendants] }
+  return { value: prefixes, mutations, reads: [singleKeyRange(key), descendants] }
 })
 
 /** Creates the `Directory` service for a store. `onRemoved` receives the prefixes of each removal. */

@@ -14,7 +14,7 @@ import * as Effect from "effect/Effect"
 import type { DriverTransaction, KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import {
@@ -80,7 +80,7 @@ export const requireNoFence = (driver: DriverTransaction): DriverTransaction => 
       const mismatch = checkFence(subject, yield* driver.get(key))
       if (mismatch !== undefined) return yield* mismatch
     }
-    const readConflicts = [...request.readConflicts, ...markers.map(({ key }) => Bytes.singleKeyRange(key))]
+    const readConflicts = [...request.readConflicts, ...markers.map(({ key }) => singleKeyRange(key))]
     return yield* driver.commit({ ...request, readConflicts }, onPreCommit)
   }),
   close: () => driver.close()
@@ -96,7 +96,7 @@ export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
     const key = markerKey ?? markerOf(firstKeyOf(request))
     if (key === undefined) return driver.commit(request, onPreCommit)
     const { isAwaited, mayHaveSubscribers, mutations, watches, writeConflicts } = request
-    const readConflicts = [...request.readConflicts, Bytes.singleKeyRange(key)]
+    const readConflicts = [...request.readConflicts, singleKeyRange(key)]
     const checked = { isAwaited, mayHaveSubscribers, mutations, readConflicts, watches, writeConflicts }
     return Effect.flatMap(driver.get(key), (value) => checkMarker(value) ?? driver.commit(checked, onPreCommit))
   }

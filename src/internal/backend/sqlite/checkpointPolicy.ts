@@ -17,7 +17,7 @@
  * 5. All writing processes see the WAL reach the threshold. A process blocks commits only if no other process is
  *    checkpointing or has restarted the WAL meanwhile.
  */
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import { Checkpointer, type CheckpointResult, isSyncFailure } from "./checkpointer.ts"
 import { type SqliteFile, WAL_SIZE_LIMIT_BYTES } from "./database.ts"
 

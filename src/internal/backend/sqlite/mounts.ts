@@ -6,7 +6,7 @@
  * commits, would lie outside the mount and be lost with the container.
  */
 import * as fs from "node:fs"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 
 interface Mount {
   readonly id: string

@@ -10,7 +10,7 @@
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { statIfExists } from "./openChecks.ts"
 import type { SqliteStore } from "./store.ts"

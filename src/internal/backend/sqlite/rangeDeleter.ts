@@ -11,7 +11,7 @@
  * 2. A failed pass changes nothing. It is retried for as long as the store is open.
  */
 import { clamp } from "effect/Number"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import type { SqliteFile } from "./database.ts"
 
 /** Target duration of a pass, excluding the sync of its commit. It is too short to cause noticeable latency. */

@@ -16,7 +16,7 @@
  */
 import * as fs from "node:fs"
 import { crc32 } from "node:zlib"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 
 const MAGIC = Buffer.from("dgenver1", "latin1")
 const VERSION_OFFSET = 8

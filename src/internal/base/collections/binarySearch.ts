@@ -11,3 +11,7 @@ export const countBefore = <A>(items: ReadonlyArray<A>, isBefore: (item: A) => b
   }
   return low
 }
+
+/** Returns the index of the first element of the sorted `keys` that is greater than or equal to `key`. */
+export const lowerBound = (keys: ReadonlyArray<string>, key: string): number =>
+  countBefore(keys, (other) => other < key)

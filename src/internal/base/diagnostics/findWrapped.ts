@@ -1,6 +1,6 @@
 /** Searches a thrown value for an error that Effect, Node.js or an SDK has wrapped in others. */
 import * as Cause from "effect/Cause"
-import { tryOr } from "./formatValue.ts"
+import { tryOr } from "./safeInspection.ts"
 
 /** Maximum number of values that a search visits. Errors can form cycles. */
 const MAX_VISITS = 100

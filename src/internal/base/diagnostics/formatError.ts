@@ -12,7 +12,8 @@ import * as Redactable from "effect/Redactable"
 import type { StackFrame } from "effect/References"
 import * as SchemaIssue from "effect/SchemaIssue"
 import { isError } from "../platform/realms.ts"
-import { formatValue, hasCustomToString, tryOr } from "./formatValue.ts"
+import { formatValue, hasCustomToString } from "./formatValue.ts"
+import { tryOr } from "./safeInspection.ts"
 import { prefixOf, sanitizeText } from "./sanitize.ts"
 
 /** Maximum nesting depth of `cause` chains and `AggregateError`s. */

@@ -5,6 +5,7 @@
 import * as Redactable from "effect/Redactable"
 import * as Redacted from "effect/Redacted"
 import { isBytes, isDate, isMap, isPlainObject, isSet } from "../platform/realms.ts"
+import { tryOr } from "./safeInspection.ts"
 import { prefixOf, sanitizeText } from "./sanitize.ts"
 
 /** Maximum length of a formatted value, in characters. */
@@ -17,25 +18,6 @@ const MAX_DEPTH = 6
 
 /** Converting a bigint with more bits to decimal is slow, and the digits are not useful. */
 const MAX_BIGINT_BITS = 4096n
-
-/** Returns the result of `read`, or `fallback` if it throws. */
-export const tryOr = <A, B>(read: () => A, fallback: B): A | B => {
-  try {
-    return read()
-  } catch {
-    return fallback
-  }
-}
-
-/**
- * Like `instanceof`, but returns false if the check throws. Bundles can put several copies of the library in one process, so
- * schema classes with the same identifier count as one.
- */
-export const isInstanceOf = <A>(value: unknown, type: abstract new(...args: Array<any>) => A): value is A =>
-  tryOr(() => {
-    if (value instanceof type) return true
-    return "identifier" in type && (value as any)?.constructor?.identifier === type.identifier
-  }, false)
 
 /** A plain object of another realm inherits that realm's `toString`. */
 const inheritsToString = (value: object): boolean => isPlainObject(value) && !Object.hasOwn(value, "toString")

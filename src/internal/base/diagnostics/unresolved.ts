@@ -10,7 +10,7 @@ import { constVoid } from "effect/Function"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { isError } from "../platform/realms.ts"
-import { tryOr } from "./formatValue.ts"
+import { tryOr } from "./safeInspection.ts"
 
 /**
  * Returns whether a value is a promise, and if so handles its rejection. The value's own `then` is not called, because

@@ -1,10 +1,9 @@
 /**
- * Byte array helpers for hot paths.
+ * Converts, allocates and copies byte arrays on hot paths.
  *
  * Keys are often converted to latin1 strings. A latin1 string has one code unit per byte, so it sorts like the bytes
  * and can be used as a `Map` key.
  */
-import type { KeyRange } from "../../../Tuple.ts"
 
 /**
  * Maximum size of a typed array that V8 stores on its heap. V8 moves such an array off the heap when code passes it to
@@ -79,83 +78,11 @@ export const readonlySlice = (bytes: Uint8Array, begin: number, end = bytes.leng
   return bytes.length > MAX_ON_HEAP_BYTES ? bytes.subarray(begin, end) : bytes.slice(begin, end)
 }
 
-/**
- * Returns the 32-bit FNV-1a hash of a string. It is suitable for sharding and for distinguishing a small number of
- * keys.
- */
-export const hash = (text: string, seed = 0x811c9dc5): number => {
-  let h = seed
-  for (let i = 0; i < text.length; i++) h = Math.imul(h ^ text.charCodeAt(i), 0x01000193)
-  return h >>> 0
-}
-
 /** Returns the bytes of a latin1 string. */
 export const fromLatin1 = (latin1: string): Uint8Array => {
   const bytes = new Uint8Array(latin1.length)
   for (let i = 0; i < latin1.length; i++) bytes[i] = latin1.charCodeAt(i)
   return bytes
-}
-
-/** Returns the smallest key that is greater than `key`. */
-export const keyAfter = (key: Uint8Array): Uint8Array => {
-  const out = new Uint8Array(key.length + 1)
-  out.set(key)
-  return out
-}
-
-/** A range that contains exactly one key. `end` is computed on demand, because most callers only need `latin1`. */
-export class SingleKeyRange implements KeyRange {
-  readonly begin: Uint8Array
-  readonly latin1: string
-
-  constructor(key: Uint8Array, latin1: string) {
-    this.begin = key
-    this.latin1 = latin1
-  }
-
-  get end(): Uint8Array {
-    return keyAfter(this.begin)
-  }
-}
-
-export const singleKeyRange = (key: Uint8Array): SingleKeyRange => new SingleKeyRange(key, toLatin1(key))
-
-/** Writes a big-endian 32-bit integer. Avoids `DataView`, which would move a short array off the heap. */
-export const writeUint32 = (bytes: Uint8Array, offset: number, value: number): void => {
-  bytes[offset] = value >>> 24
-  bytes[offset + 1] = value >>> 16
-  bytes[offset + 2] = value >>> 8
-  bytes[offset + 3] = value
-}
-
-export const readUint32 = (bytes: Uint8Array, offset: number): number =>
-  ((bytes[offset]! << 24) | (bytes[offset + 1]! << 16) | (bytes[offset + 2]! << 8) | bytes[offset + 3]!) >>> 0
-
-const scratchView = new DataView(new ArrayBuffer(8))
-
-/**
- * Returns a `DataView` of a copy of up to 8 bytes, for reading floats and 64-bit integers. It is valid until the next
- * call.
- */
-export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView => {
-  for (let i = 0; i < length; i++) scratchView.setUint8(i, bytes[offset + i]!)
-  return scratchView
-}
-
-export const writeFloat64 = (bytes: Uint8Array, offset: number, value: number): void => {
-  scratchView.setFloat64(0, value)
-  for (let i = 0; i < 8; i++) bytes[offset + i] = scratchView.getUint8(i)
-}
-
-export const encodeFloat64 = (value: number): Uint8Array => {
-  const bytes = new Uint8Array(8)
-  writeFloat64(bytes, 0, value)
-  return bytes
-}
-
-export const writeUint16 = (bytes: Uint8Array, offset: number, value: number): void => {
-  bytes[offset] = value >>> 8
-  bytes[offset + 1] = value
 }
 
 /**
@@ -237,15 +164,3 @@ export const concat = (a: Uint8Array, b: Uint8Array): Uint8Array => {
  */
 export const concatAll = (parts: ReadonlyArray<Uint8Array>): Uint8Array =>
   parts.length === 1 ? parts[0]! : new Uint8Array(Buffer.concat(parts))
-
-/** Returns the index of the first element of the sorted `keys` that is greater than or equal to `key`. */
-export const lowerBound = (keys: ReadonlyArray<string>, key: string): number => {
-  let low = 0
-  let high = keys.length
-  while (low < high) {
-    const middle = (low + high) >> 1
-    if (keys[middle]! < key) low = middle + 1
-    else high = middle
-  }
-  return low
-}

@@ -10,6 +10,7 @@
 import { isBytes, isPlainObject } from "../platform/realms.ts"
 import * as Bytes from "./bytes.ts"
 import { CodecError, MAX_DEPTH, type Path, TooDeep } from "./codecError.ts"
+import { readUint32, viewAt, writeUint32 } from "./fixedWidth.ts"
 import { intrinsicLength } from "./tuple/element.ts"
 import { decodeWtf8, encodeWtf8 } from "./wtf8.ts"
 
@@ -148,7 +149,7 @@ export class MsgpackWriter {
       if (value >= -0x80000000 && value < 0x80000000) {
         const position = this.reserve(5)
         this.buffer[position] = 0xd2
-        Bytes.writeUint32(this.buffer, position + 1, value)
+        writeUint32(this.buffer, position + 1, value)
         return
       }
     }
@@ -306,7 +307,7 @@ export class MsgpackReader {
   }
 
   view(width: number): DataView {
-    return Bytes.viewAt(this.bytes, this.advance(width), width)
+    return viewAt(this.bytes, this.advance(width), width)
   }
 
   string(length: number): string {
@@ -419,7 +420,7 @@ export class MsgpackReader {
       case 0xd1:
         return this.view(2).getInt16(0)
       case 0xd2:
-        return Bytes.readUint32(this.bytes, this.advance(4)) | 0
+        return readUint32(this.bytes, this.advance(4)) | 0
       case 0xd3:
         return this.integer(this.view(8).getBigInt64(0))
       default:

@@ -3,7 +3,7 @@
  * checks a `Schema.Unknown` or a `Schema.Json` as a whole, and does not say which part is wrong.
  */
 import * as Schema from "effect/Schema"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { isPlainObject } from "../platform/realms.ts"
 import { MAX_DEPTH } from "./codecError.ts"
 

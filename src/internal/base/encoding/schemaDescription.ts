@@ -15,7 +15,7 @@ import * as SchemaIssue from "effect/SchemaIssue"
 import * as SchemaRepresentation from "effect/SchemaRepresentation"
 import * as SchemaTransformation from "effect/SchemaTransformation"
 import { crc32, deflateRawSync, inflateRawSync } from "node:zlib"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { isSchemaModuleId } from "../platform/effectInternals.ts"
 import * as TransformingSchemas from "./transformingSchemas.ts"
 

@@ -2,7 +2,7 @@
  * Estimates the memory of decoded values, from the layout of V8's objects on 64-bit machines. The caches count this
  * estimate towards their limit (`cacheBudget.ts`), because a decoded value can take many times its stored size.
  */
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { isMap, isSet } from "../platform/realms.ts"
 
 const SLOT_BYTES = 8

@@ -6,7 +6,7 @@
  */
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { isDate } from "../platform/realms.ts"
 import { isUnambiguousDate } from "./dateText.ts"
 

@@ -13,7 +13,7 @@ import * as Scope from "effect/Scope"
 import * as Supervisor from "effect/Supervisor"
 import * as Tracer from "effect/Tracer"
 import * as Version from "effect/Version"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { withAsyncGuard } from "../runtime/asyncGuard.ts"
 import * as Internals from "./effectInternals.ts"
 

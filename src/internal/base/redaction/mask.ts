@@ -6,7 +6,7 @@
  */
 import * as Predicate from "effect/Predicate"
 import * as Redacted from "effect/Redacted"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { isBytes } from "../platform/realms.ts"
 
 /** The alternatives for one position in a value. The empty mask describes nothing. */

@@ -6,7 +6,7 @@ import * as Cause from "effect/Cause"
 import * as Predicate from "effect/Predicate"
 import * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { UNREADABLE_REDACTED_PREFIX } from "../platform/effectInternals.ts"
 

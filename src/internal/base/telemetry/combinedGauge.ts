@@ -11,7 +11,7 @@ import { memoize } from "effect/Function"
 import * as Metric from "effect/Metric"
 import type * as Scope from "effect/Scope"
 import { getOrCreate } from "../collections/getOrCreate.ts"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import type { Labels } from "./metrics.ts"
 
 /** A function is called at each collection. */

@@ -5,7 +5,7 @@
 import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import * as Record from "effect/Record"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 import { prefixOf } from "../diagnostics/sanitize.ts"
 
 /** Updates a metric synchronously. Exceptions from the metric registry are ignored. */

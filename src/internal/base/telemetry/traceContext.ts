@@ -4,7 +4,7 @@
  */
 import * as Context from "effect/Context"
 import * as Tracer from "effect/Tracer"
-import { tryOr } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/safeInspection.ts"
 
 /** The stored identity of a span. */
 export interface TraceContext {

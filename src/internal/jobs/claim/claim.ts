@@ -24,8 +24,8 @@
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { keyAfter, singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { sleepUntil } from "../../base/time/clock.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
@@ -86,7 +86,7 @@ const firstQueueReads = (runtime: JobTypeRuntime, limit: number): ReadonlyArray<
   // The markers directly precede the immediate jobs, so a type without concurrency keys learns that it has none without
   // a further read.
   if (recentPositions.length === 0) return [{ ...immediate!, begin: markers.begin }, scheduled!]
-  const afterPosition = (position: Uint8Array) => ({ ...markers, begin: Bytes.keyAfter(position), limit: VISITS + 1 })
+  const afterPosition = (position: Uint8Array) => ({ ...markers, begin: keyAfter(position), limit: VISITS + 1 })
   return [immediate!, scheduled!, markers, ...recentPositions.map(afterPosition)]
 }
 
@@ -199,7 +199,7 @@ export const claimJobs = Effect.fnUntraced(function*(
   }
   if (running >= maxRunning) return { ...noJobs, watch: runtime.changedWatch, observed: observedChange! }
   // Two concurrent claims could otherwise both take the last free place.
-  if (maxRunning < Infinity) tx.addReadConflict(Bytes.singleKeyRange(keys.transition("pending", "running")))
+  if (maxRunning < Infinity) tx.addReadConflict(singleKeyRange(keys.transition("pending", "running")))
 
   const hasKeys = yield* ReadyKeys.hasKeys(jobScope)
   const [nextMarkerAt] = yield* allReads([

@@ -16,6 +16,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -39,7 +40,7 @@ export class ClaimBackoff {
   #lastRemoteClaimCount = Infinity
 
   constructor({ backend }: TenantRuntime) {
-    this.#phaseMillis = Bytes.hash(Bytes.toLatin1(backend.processId)) % STANDBY_RESOLUTION_MILLIS
+    this.#phaseMillis = hashString(Bytes.toLatin1(backend.processId)) % STANDBY_RESOLUTION_MILLIS
   }
 
   get isStandby(): boolean {

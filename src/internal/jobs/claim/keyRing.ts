@@ -14,7 +14,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Lane } from "../definition/lanes.ts"
@@ -60,7 +60,7 @@ export class KeyRing implements Level {
     this.#jobScope = jobScope
     this.#position = position
     this.bounds = ReadyMarkers.of(jobScope.keys).bounds({ within: levelColumns(level) })
-    const next = Bytes.keyAfter(position)
+    const next = keyAfter(position)
     this.#unreadAfter = { begin: next, end: this.bounds.end }
     this.#unreadBefore = { begin: this.bounds.begin, end: next }
   }

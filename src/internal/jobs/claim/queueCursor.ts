@@ -17,7 +17,7 @@
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { RangeRead } from "../../store/transaction/reads/reads.ts"
 import { type Lane, LANES } from "../definition/lanes.ts"
@@ -90,7 +90,7 @@ const readLevelsOf = Effect.fnUntraced(function*({ tx }: JobScope, index: JobInd
     const [row] = yield* index.range(tx, { begin, end, limit: 1, snapshot: true })
     if (row === undefined) return levels
     const first: Position | undefined = row.key && toPosition(row.key)
-    begin = first === undefined ? Bytes.keyAfter(row.rawKey) : nextPriorityStart(index, row.key)
+    begin = first === undefined ? keyAfter(row.rawKey) : nextPriorityStart(index, row.key)
     if (first !== undefined) levels.push({ index, first })
   }
 })
@@ -201,7 +201,7 @@ export class QueueCursor {
     const next = this.laterEntries.find((entry) => isSameLevel(entry, level))
     const scheduled = this.#boundsOf(Scheduled.of(keys), level)
     tx.addReadConflict(this.#boundsOf(Immediate.of(keys), level))
-    tx.addReadConflict(next === undefined ? scheduled : { begin: scheduled.begin, end: Bytes.keyAfter(next.key) })
+    tx.addReadConflict(next === undefined ? scheduled : { begin: scheduled.begin, end: keyAfter(next.key) })
   }
 
   /**
@@ -305,7 +305,7 @@ export class QueueCursor {
     }
     range.entries = isScheduled ? entries : clampDueTimes(entries)
     range.offset = 0
-    range.begin = isLastPage ? range.end : skipUntil ?? Bytes.keyAfter(page.at(-1)!.key)
+    range.begin = isLastPage ? range.end : skipUntil ?? keyAfter(page.at(-1)!.key)
     range.isDone = Tuple.compareBytes(range.begin, range.end) >= 0
   }
 }

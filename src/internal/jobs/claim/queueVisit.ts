@@ -13,7 +13,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Lane } from "../definition/lanes.ts"
 import { isSameLevel, type Level, RunningCounts } from "../definition/layout.ts"
@@ -139,7 +139,7 @@ export class QueueVisit {
   #addLimitConflicts(dependsOnCount: boolean): void {
     const { keys, tx } = this.#jobScope
     const key = [this.concurrencyKey!] as const
-    if (dependsOnCount) tx.addReadConflict(Bytes.singleKeyRange(RunningCounts.of(keys).pack(key)))
-    if (this.#mayHaveOwnLimits) tx.addReadConflict(Bytes.singleKeyRange(KeyLimits.of(keys).pack(key)))
+    if (dependsOnCount) tx.addReadConflict(singleKeyRange(RunningCounts.of(keys).pack(key)))
+    if (this.#mayHaveOwnLimits) tx.addReadConflict(singleKeyRange(KeyLimits.of(keys).pack(key)))
   }
 }

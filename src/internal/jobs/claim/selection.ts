@@ -23,7 +23,7 @@
 import * as Effect from "effect/Effect"
 import type * as Random from "effect/Random"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { type Lane, LANES, LaneShares } from "../definition/lanes.ts"
 import { type Level, toLevel } from "../definition/layout.ts"
@@ -282,7 +282,7 @@ export class Selection {
     while (this.#needsLowerPriority(laneRings)) {
       const [row] = yield* markers.range(tx, { begin: laneRings.begin, end, limit: 1, snapshot: true })
       if (row?.key === undefined) {
-        laneRings.begin = row && Bytes.keyAfter(row.rawKey)
+        laneRings.begin = row && keyAfter(row.rawKey)
         continue
       }
       // A marker's first two columns are its lane and its negated priority.

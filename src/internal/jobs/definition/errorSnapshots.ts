@@ -8,7 +8,7 @@
  * them: in the fields of the error itself and of its causes.
  */
 import * as Duration from "effect/Duration"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 
 /** An object is the name of its class and its fields. A `Duration` is its milliseconds in an array. */

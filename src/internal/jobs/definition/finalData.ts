@@ -3,7 +3,7 @@
  * happens to match the job's schema could not be told from a result.
  */
 import * as Predicate from "effect/Predicate"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 
 /** A symbol, so that no parsed response can have it. */
 const FinalDataKey: unique symbol = Symbol.for("effect-dgen/jobs/finalData")

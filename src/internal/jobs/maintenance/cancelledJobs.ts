@@ -6,7 +6,7 @@
  * it. Its transactions have the work class `cleanup`, which yields to other work.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { CurrentWorkClass, MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -53,7 +53,7 @@ const cleanBatch = Effect.fnUntraced(function*(
       yield* removeEnded(jobScope, key[1], row, indexKey(keys, key[1], row)!, "dead")
       budget.recordJob(row.parents?.count ?? 0)
     }
-    next = { begin: Bytes.keyAfter(rawKey), skip: 0 }
+    next = { begin: keyAfter(rawKey), skip: 0 }
     if (budget.isExhausted) break
   }
   return next

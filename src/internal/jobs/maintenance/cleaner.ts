@@ -21,6 +21,7 @@ import { constVoid } from "effect/Function"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { jitteredMillis, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { CurrentWorkClass, MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
@@ -124,7 +125,7 @@ const takeRange = Effect.fnUntraced(function*(
       if (stored !== undefined && (yield* read(expired.begin, 1)).length === 0) cursors.clear(tx, [state])
       return undefined
     }
-    request.end = Bytes.keyAfter(last.key)
+    request.end = keyAfter(last.key)
   }
   const { end } = request
   if (Tuple.compareBytes(begin, end) >= 0) return "lost"

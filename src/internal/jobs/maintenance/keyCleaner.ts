@@ -13,7 +13,7 @@
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter, singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Table from "../../store/table/table.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
@@ -67,7 +67,7 @@ const clearZeroCounts: Batch = ({ keys, tx }, begin, onPage) =>
     onPage(rows)
     for (const { rawKey, value = 0 } of rows) {
       if (value > 0) continue
-      tx.addReadConflict(Bytes.singleKeyRange(rawKey))
+      tx.addReadConflict(singleKeyRange(rawKey))
       tx.clear(rawKey)
     }
   })
@@ -103,7 +103,7 @@ const clearExpired: Batch = Effect.fnUntraced(function*(jobScope, begin, onPage)
     const expiryMillis = (yield* logs.get(tx, [key], "snapshot"))?.expiryMillis ?? 0
     if (expiryMillis > tx.timeMillis) expiries.set(tx, [expiryMillis, key, kind], null)
     else {
-      tx.addReadConflict(Bytes.singleKeyRange(logs.pack([key])))
+      tx.addReadConflict(singleKeyRange(logs.pack([key])))
       logs.clear(tx, [key])
     }
   }
@@ -118,7 +118,7 @@ const runPass = Effect.fnUntraced(function*({ keys, tenant }: JobTypeRuntime, mo
     begin = undefined
     const run = runTransaction(tenant, (tx) =>
       batch({ keys, model, tx }, from, (rows) => {
-        begin = rows.length < BATCH_ROWS ? undefined : Bytes.keyAfter(rows.at(-1)!.rawKey)
+        begin = rows.length < BATCH_ROWS ? undefined : keyAfter(rows.at(-1)!.rawKey)
       }), { maxAttempts: 1, workClass: "cleanup" })
     yield* Effect.catchIf(run, isConflict, () => Effect.void)
   } while (begin !== undefined)

@@ -40,6 +40,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
 import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -159,7 +160,7 @@ const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
 const readExpired = Effect.fnUntraced(function*({ keys, tx }: JobScope, upTo: Uint8Array, count: number) {
   const heartbeats = Heartbeats.of(keys)
   const rows = yield* heartbeats.range(tx, {
-    end: Bytes.keyAfter(heartbeats.pack([upTo])),
+    end: keyAfter(heartbeats.pack([upTo])),
     limit: count,
     snapshot: true
   })

@@ -21,6 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { catchIfPromise } from "../../base/diagnostics/unresolved.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
@@ -112,7 +113,7 @@ const readDependents: ReadRelatives = ({ keys, tx }, _id, { dependentsId }, begi
   dependentsId &&
   Effect.map(Dependents.of(keys).range(tx, { within: dependentsId, begin, limit: MAX_JOBS_PER_PASS }), (rows) => ({
     refs: rows.flatMap(({ key }) => key === undefined ? [] : [{ type: key[2], id: key[3] }]),
-    next: rows.length < MAX_JOBS_PER_PASS ? undefined : Bytes.keyAfter(rows.at(-1)!.rawKey)
+    next: rows.length < MAX_JOBS_PER_PASS ? undefined : keyAfter(rows.at(-1)!.rawKey)
   }))
 
 /** What all passes of an operation share. */

@@ -8,8 +8,8 @@ import * as Effect from "effect/Effect"
 import type * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
@@ -187,8 +187,7 @@ export const prefixRange = (keys: JobKeys, prefix: Tuple.Tuple): Tuple.KeyRange 
   Ranges.nestedSubtree(prefix, JobRows.prefixOf(keys))
 
 /** Returns the cursor of the page that follows an index key. One list can span several indexes of the type. */
-export const cursorAfter = ({ keys }: JobScope, key: Uint8Array): string =>
-  Cursor.encode(Bytes.keyAfter(key), keys.prefix)
+export const cursorAfter = ({ keys }: JobScope, key: Uint8Array): string => Cursor.encode(keyAfter(key), keys.prefix)
 
 interface ScanOptions extends ListOptions {
   /** The cursor at which the list ends, which lets a scan finish while jobs are being added. */
@@ -283,7 +282,7 @@ const readPrefixEntries = Effect.fnUntraced(
       }
       if (rows.length < size) return { entries, hasMore: false }
       if (reverse) end = rows.at(-1)!.key
-      else begin = Bytes.keyAfter(rows.at(-1)!.key)
+      else begin = keyAfter(rows.at(-1)!.key)
     }
     return { entries, hasMore: true }
   }

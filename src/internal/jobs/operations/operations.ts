@@ -17,8 +17,8 @@ import type * as Tuple from "../../../Tuple.ts"
 import { formatThrown } from "../../base/diagnostics/formatError.ts"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { requirePlain } from "../../base/diagnostics/unresolved.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Options from "../../base/options/options.ts"
 import { durationToMillis, EXPECTED_TIME, timeToMillis, validateDueTime } from "../../base/options/timeInput.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
@@ -246,7 +246,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   // The id is almost always new, so a transaction's first add assumes that and saves a read. The assumption is checked
   // before the transaction takes effect.
   if (ifExists === "error" && parents.length === 0 && !jobScope.tx.hasSpeculated) {
-    speculate(jobScope.tx, Bytes.singleKeyRange(jobScope.keys.job(id)), undefined)
+    speculate(jobScope.tx, singleKeyRange(jobScope.keys.job(id)), undefined)
   }
   // If only the existence of the job matters, a worker that changes its row must not make this add conflict.
   const conflictsOn = ifExists === "error" || ifExists === "ignore" ? "existence" : "row"

@@ -14,7 +14,7 @@
  */
 import * as Effect from "effect/Effect"
 import { sameValue } from "../../backend/shared/values.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { writeUint32 } from "../../base/encoding/fixedWidth.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
 export const ORDER_BYTES = 10
@@ -32,8 +32,8 @@ export const FIRST_ORDER = new Uint8Array(ORDER_BYTES)
 export const currentOrder = (tx: Attempt): Effect.Effect<Uint8Array> =>
   tx.hasSpeculated ? Effect.succeed(PLACEHOLDER) : Effect.mapEager(tx.readVersion, (version) => {
     const order = new Uint8Array(ORDER_BYTES).fill(0xff)
-    Bytes.writeUint32(order, 0, Number(version >> 32n))
-    Bytes.writeUint32(order, 4, Number(BigInt.asUintN(32, version)))
+    writeUint32(order, 0, Number(version >> 32n))
+    writeUint32(order, 4, Number(BigInt.asUintN(32, version)))
     return order
   })
 

@@ -17,7 +17,7 @@
  *    would otherwise leave empty buckets behind each time, until their time has passed.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
@@ -80,7 +80,7 @@ export const clearEmptied = Effect.fnUntraced(function*(
   yield* tx.prefetch(() => buckets.map((bucket) => counts.pack(bucket)))
   for (const bucket of buckets) {
     if ((yield* counts.get(tx, bucket, "snapshot")) !== 0) continue
-    tx.addReadConflict(Bytes.singleKeyRange(counts.pack(bucket)))
+    tx.addReadConflict(singleKeyRange(counts.pack(bucket)))
     counts.clear(tx, bucket)
   }
 })

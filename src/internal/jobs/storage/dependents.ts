@@ -26,7 +26,7 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { hash } from "node:crypto"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
@@ -439,7 +439,7 @@ const resolveNextBatch = (type: Tuple.Element) =>
     limit: number
   ): Effect.fn.Return<ResolverCursor | undefined> {
     const outcomes = Outcomes.in(tx.prefix, [type])
-    const [item] = yield* outcomes.range(tx, { begin: after && Bytes.keyAfter(after), limit: 1 })
+    const [item] = yield* outcomes.range(tx, { begin: after && keyAfter(after), limit: 1 })
     if (item === undefined) return undefined
     const next = { after: item.rawKey, skip: 0 }
     if (item.damage !== undefined) return next

@@ -16,6 +16,7 @@ import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import { ID, JobType } from "../definition/layout.ts"
@@ -44,7 +45,7 @@ const decodeFailedData = (bytes: Uint8Array | undefined) => {
 
 /** Hashes the stored bytes. A hash of the decoded data would let a reader of the store guess an encrypted field. */
 const hashData = ({ keys, tx }: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<number> =>
-  Effect.map(readData(tx, keys, id, row), ({ data }) => Bytes.hash(Bytes.toLatin1(data)))
+  Effect.map(readData(tx, keys, id, row), ({ data }) => hashString(Bytes.toLatin1(data)))
 
 /** Returns whether a job has data that none of its failed attempts has left. Without any, that is unknown, and false. */
 export const hasNewData = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<boolean> =>

@@ -21,6 +21,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { writeUint16 } from "../../base/encoding/fixedWidth.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
@@ -77,7 +78,7 @@ export const Heartbeats = Table.make(JobType, "heartbeat", {
 export const makeFencingToken = (tx: Attempt, index: number, isShared = false): Uint8Array => {
   const token = new Uint8Array(CLAIM_ID_BYTES + 2)
   token.set(tx.attemptId)
-  Bytes.writeUint16(token, CLAIM_ID_BYTES, isShared ? index | SHARED_FLAG : index)
+  writeUint16(token, CLAIM_ID_BYTES, isShared ? index | SHARED_FLAG : index)
   return token
 }
 
@@ -206,7 +207,7 @@ class LeaseRecords {
     }
     // The commit replaces the `0xff` bytes by its number.
     const stamp = new Uint8Array(STAMP_BYTES).fill(0xff, 0, USER_VERSION_POSITION)
-    Bytes.writeUint16(stamp, USER_VERSION_POSITION, tx.nextUserVersion())
+    writeUint16(stamp, USER_VERSION_POSITION, tx.nextUserVersion())
     this.#userVersions.set(mapKey, stamp.slice(USER_VERSION_POSITION))
     tx.setVersionstampedKey(heartbeats.pack([stamp]), heartbeats.prefix.length, Heartbeats.value.encode(name))
     tx.setVersionstampedValue(key, Leases.value.encode({ stamp, jobIds }), 0)

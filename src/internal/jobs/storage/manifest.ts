@@ -13,8 +13,8 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { encodeFloat64, viewAt } from "../../base/encoding/fixedWidth.ts"
 import { type Mask, SECRET, UNKNOWN } from "../../base/redaction/mask.ts"
 import { mergeMasks } from "../../base/redaction/maskVersions.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../base/redaction/storedMask.ts"
@@ -48,8 +48,8 @@ export const Manifest = Table.make(JobType, "manifest", {
 
 export const Retention = Table.make(JobType, "retention", {
   key: [],
-  value: Value.custom(Bytes.encodeFloat64, (bytes) => {
-    const millis = bytes.length === 8 ? Bytes.viewAt(bytes, 0).getFloat64(0) : NaN
+  value: Value.custom(encodeFloat64, (bytes) => {
+    const millis = bytes.length === 8 ? viewAt(bytes, 0).getFloat64(0) : NaN
     return millis >= 0 ? millis : undefined
   }),
   about: "The retention of finished jobs, or of a workflow's executions."

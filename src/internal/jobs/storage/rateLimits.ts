@@ -13,7 +13,7 @@
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
@@ -119,7 +119,7 @@ export class RateLog {
     const entries = all.length > MAX_ENTRIES ? mergeIntoBuckets(all, this.#rate) : all
     const expiryMillis = entries.at(-1)![0] + this.#rate.windowMillis
     const key = logKey(this.#jobScope, this.#concurrencyKey)
-    tx.addReadConflict(Bytes.singleKeyRange(key))
+    tx.addReadConflict(singleKeyRange(key))
     tx.set(key, StoredLog.encode({ entries, expiryMillis }))
     if (this.#concurrencyKey !== undefined && !this.#isStored) {
       KeyExpiries.of(keys).set(tx, [expiryMillis, this.#concurrencyKey, "rate"], null)

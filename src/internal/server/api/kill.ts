@@ -25,7 +25,7 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { yieldToScheduler } from "../../base/scheduling/scheduler.ts"
@@ -127,7 +127,7 @@ const deleteMostKeys = Effect.fnUntraced(function*(server: KillTarget) {
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   tx.clearRange(keys.prefix, keys.agenda)
   tx.add(keys.agenda, KEEP_ONLY_ALARM)
-  tx.clearRange(Bytes.keyAfter(keys.agenda), keys.waiting)
+  tx.clearRange(keyAfter(keys.agenda), keys.waiting)
   tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
   notifyDeleted(server, tx)
 })
@@ -169,7 +169,7 @@ const readWaitingCallers = Effect.fnUntraced(function*(tx: Attempt, keys: Server
     // The key is `[time, caller's process, call id]`.
     for (const { key } of rows) if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
     if (rows.length < PAGE_SIZE) return callers
-    begin = Bytes.keyAfter(rows.at(-1)!.rawKey)
+    begin = keyAfter(rows.at(-1)!.rawKey)
     yield* yieldToScheduler
   }
 })

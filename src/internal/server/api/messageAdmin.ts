@@ -18,6 +18,7 @@ import { equalsBytes } from "../../../Tuple.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { releaseTimer } from "../../queue/discard.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { formatStamp } from "../../queue/ids.ts"
@@ -106,7 +107,7 @@ const takeOutMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys
   const wasHead = yield* isHead(tx, keys, item)
   if (wasHead && lockCount !== undefined) {
     // The delay may belong to the next message, if the locked handlers of both have crashed.
-    const [next] = yield* Queue.peek(tx, keys, 1, Bytes.keyAfter(item.keys.at(-1)!))
+    const [next] = yield* Queue.peek(tx, keys, 1, keyAfter(item.keys.at(-1)!))
     if (next !== undefined && isFailing(next)) yield* requestRetry(tx, next)
   }
   Queue.take(tx, keys, [item])

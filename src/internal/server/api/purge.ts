@@ -17,7 +17,7 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
@@ -100,7 +100,7 @@ const readGroup = Effect.fnUntraced(function*(tx: Attempt, { begin, end, parent 
       if (Buffer.compare(key, begin) < 0) continue
       const tuid = decodeIndexTuid(key, parent)
       if (tuid !== undefined) tuids.push(tuid)
-      begin = tuid === undefined ? Bytes.keyAfter(key) : Ranges.endOf(Tuple.pack([tuid], parent))
+      begin = tuid === undefined ? keyAfter(key) : Ranges.endOf(Tuple.pack([tuid], parent))
     }
     if (rows.length < limit) return { tuids, rest: undefined }
   }

@@ -28,7 +28,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { readNotificationCounts } from "../../queue/notificationLog.ts"
@@ -126,7 +126,7 @@ class ShardAlarms {
     // An alarm of this host can follow a full page.
     if (isFull && isOwnShard && dueMillisOf(last) < Math.floor(this.#dueMillis)) {
       this.#dueMillis = dueMillisOf(last)
-      if (this.#dueMillis <= now) this.#backlogCursor = Bytes.keyAfter(last.rawKey)
+      if (this.#dueMillis <= now) this.#backlogCursor = keyAfter(last.rawKey)
     }
     return [...late, ...due]
   }

@@ -20,6 +20,7 @@ import * as Effect from "effect/Effect"
 import { sumAll } from "effect/Number"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { getIndexKeys, hash, ReadyMarkers } from "../../queue/readyIndex.ts"
 import { startSampler } from "../../store/monitoring/sampler.ts"
 import * as Table from "../../store/table/table.ts"
@@ -65,7 +66,7 @@ const readPage = Effect.fnUntraced(function*(tx: Attempt, host: Host, begin: Uin
     const isOwn = host.isPreferred(hash(packed)) && isHostedTuid(tuid)
     return isOwn ? [{ id: Bytes.toLatin1(packed), tuid }] : []
   })
-  return { servers, rowCount: rows.length, next: rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.rawKey) }
+  return { servers, rowCount: rows.length, next: rows.length < limit ? undefined : keyAfter(rows.at(-1)!.rawKey) }
 })
 
 interface Pass {

@@ -20,8 +20,9 @@
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { StateError } from "../../../StateCodec.ts"
-import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../base/diagnostics/safeInspection.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import { describeSchema, descriptionChecksum } from "../../base/encoding/schemaDescription.ts"
 import { Coalescer } from "../../base/runtime/coalescer.ts"
 import { WALL_CLOCK_POLL_MILLIS } from "../../base/time/clock.ts"
@@ -51,7 +52,7 @@ const checksumOf = ({ definition, handlers }: Behaviour): number => {
   const tags = [...handlers.keys()].sort()
   const schemas = [state, ...tuid ? [tuid] : [], ...tags.map((tag) => messages.get(tag)?.payload)]
   const checksums = schemas.map((schema) => schema && descriptionChecksum(describeSchema(schema)))
-  return Bytes.hash(JSON.stringify([tags, checksums, previousVersions.map(({ step }) => String(step))]))
+  return hashString(JSON.stringify([tags, checksums, previousVersions.map(({ step }) => String(step))]))
 }
 
 /** Whether a request goes only to one host of each other checksum, or afterwards to all remaining hosts too. */

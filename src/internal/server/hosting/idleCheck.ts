@@ -10,7 +10,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { getIndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
 import * as Table from "../../store/table/table.ts"
@@ -98,7 +98,7 @@ const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, Ba
   return Effect.flatMap(runTransaction(host.tenant, read), ({ continueAfter, millis }) =>
     continueAfter === undefined
       ? Effect.succeed(millis)
-      : Effect.map(findDueMillis(host, Bytes.keyAfter(continueAfter.rawKey)), (rest) => Math.min(millis, rest)))
+      : Effect.map(findDueMillis(host, keyAfter(continueAfter.rawKey)), (rest) => Math.min(millis, rest)))
 }
 
 /**

@@ -33,6 +33,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { isBytes } from "../../base/platform/realms.ts"
@@ -279,7 +280,7 @@ export class Membership implements HeartbeatUser {
       let stored: Row | undefined
       const rows = yield* this.#members.range(tx, { limit: MAX_ROWS, snapshot: true })
       // The read conflict keeps a late commit from restoring the row of a layer that has left.
-      tx.addReadConflict(Bytes.singleKeyRange(this.#members.pack([instance])))
+      tx.addReadConflict(singleKeyRange(this.#members.pack([instance])))
       const intact = rows.filter(Table.isIntact)
       // A short-lived host sees no row expire, so a layer's first transaction looks for processes that are gone.
       const areGone = yield* allReads(this.#peers === undefined ? intact.map(({ key }) => isGone(tx, key[0])) : [])
@@ -289,7 +290,7 @@ export class Membership implements HeartbeatUser {
         const hasFailed = this.#peers?.get(id)?.heartbeat === row.heartbeat && this.#isExpired(row)
         if (id === this.#selfId) stored = row
         else if (areGone[index] || hasFailed) {
-          tx.addReadConflict(Bytes.singleKeyRange(rawKey))
+          tx.addReadConflict(singleKeyRange(rawKey))
           tx.clear(rawKey)
           if (!areGone[index]) tx.set(failedKey(tx.prefix, other), new Uint8Array(0))
         } else peers.set(id, row)

@@ -34,6 +34,7 @@ import type * as Scope from "effect/Scope"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { forkScopedClean, runForkClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -353,7 +354,7 @@ export class ReadyWatcher {
             yield* this.#hasCapacity.await
           }
         }
-        begin = rows.length < PAGE_ROWS ? undefined : skipTo(shards, Bytes.keyAfter(rows.at(-1)!.rawKey))
+        begin = rows.length < PAGE_ROWS ? undefined : skipTo(shards, keyAfter(rows.at(-1)!.rawKey))
       }
     })
     return Effect.ensuring(scan, Effect.sync(() => this.#isBacklogged = false))

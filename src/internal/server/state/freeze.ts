@@ -7,7 +7,7 @@
  * values in themselves: a frozen `BigDecimal` throws when it is formatted.
  */
 import { memoize } from "effect/Function"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import { containerOf } from "./containers.ts"
 
 /** Freezing does not stop the methods of a `Map`, a `Set` or a `Date`, so such a value gets a prototype whose methods throw. */

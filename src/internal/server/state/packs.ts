@@ -9,6 +9,7 @@
  */
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { lowerBound } from "../../base/collections/binarySearch.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { isBytes } from "../../base/platform/realms.ts"
@@ -165,7 +166,7 @@ export const evict = (packs: ReadonlyArray<Pack>, ranges: ReadonlyArray<SuffixRa
   const lastSuffixes = packs.map(({ suffixes }) => suffixes.at(-1)!)
   const evicted = new Map<Pack, Set<number>>()
   for (const range of ranges) {
-    for (let i = Bytes.lowerBound(lastSuffixes, range[0]); i < packs.length && packs[i]!.suffixes[0]! < range[1]; i++) {
+    for (let i = lowerBound(lastSuffixes, range[0]); i < packs.length && packs[i]!.suffixes[0]! < range[1]; i++) {
       const pack = packs[i]!
       forEachIndexIn(pack.suffixes, range, (index) => evicted.set(pack, (evicted.get(pack) ?? new Set()).add(index)))
     }
@@ -192,5 +193,5 @@ export const forEachIndexIn = (
   [low, high]: SuffixRange,
   visit: (index: number) => void
 ): void => {
-  for (let i = Bytes.lowerBound(suffixes, low); i < suffixes.length && suffixes[i]! < high; i++) visit(i)
+  for (let i = lowerBound(suffixes, low); i < suffixes.length && suffixes[i]! < high; i++) visit(i)
 }

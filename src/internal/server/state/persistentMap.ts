@@ -6,7 +6,7 @@
  * The map is a hash trie with short arrays as leaves. Effect's `HashMap` uses four times as much memory.
  */
 import { randomUUID } from "node:crypto"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 
 export interface PersistentMap<A> {
   readonly root: Node<A>
@@ -31,13 +31,13 @@ const LEVEL_BITS = 4
 const LEVELS = 32 / LEVEL_BITS
 
 /** Random hash seed that prevents hash flooding, since ids are untrusted. No code depends on the order of entries. */
-const SALT = Bytes.hash(randomUUID())
+const SALT = hashString(randomUUID())
 
 /** Returns the branch for a hash at a level. The high bits are used first because they are better mixed. */
 const branchIndex = (hash: number, level: number): number => (hash << (level * LEVEL_BITS)) >>> (32 - LEVEL_BITS)
 
 /** A signed hash is stored in an array without being boxed. */
-const hashOf = (id: string): number => Bytes.hash(id, SALT) | 0
+const hashOf = (id: string): number => hashString(id, SALT) | 0
 
 const isBranch = <A>(node: Node<A>): node is Branch<A> => node !== undefined && !Array.isArray(node)
 

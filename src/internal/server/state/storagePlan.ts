@@ -19,7 +19,7 @@
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
-import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../base/diagnostics/safeInspection.ts"
 import { catchProblems, type Codec, formatSchemaDefect, getStrictCodec } from "../../base/encoding/codec.ts"
 import { CodecError, type Path, TooDeep } from "../../base/encoding/codecError.ts"
 import { getSchemaShape, type SchemaShape } from "../../base/encoding/unknownFields.ts"

@@ -10,6 +10,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import { getMask } from "../../base/redaction/deriveMask.ts"
 import { redact } from "../../base/redaction/mask.ts"
 import { mergeMasks } from "../../base/redaction/maskVersions.ts"
@@ -187,7 +188,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   get backoff(): Uint8Array {
-    this.#backoff ??= Backoff.of(this.ref.indexes).pack([Bytes.hash(this.prefixString) % BACKOFF_SLOTS])
+    this.#backoff ??= Backoff.of(this.ref.indexes).pack([hashString(this.prefixString) % BACKOFF_SLOTS])
     return this.#backoff
   }
 

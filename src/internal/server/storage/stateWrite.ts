@@ -12,7 +12,7 @@
 import * as Effect from "effect/Effect"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import { hash } from "../../queue/readyIndex.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { recordChange } from "../../store/watches/keyWatcher.ts"

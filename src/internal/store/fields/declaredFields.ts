@@ -9,7 +9,7 @@ import { memoize } from "effect/Function"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import { getSchemaShape, hasUnknownFields, type Step, visitUnknownFields } from "../../base/encoding/unknownFields.ts"
 import { getMask } from "../../base/redaction/deriveMask.ts"
 import { formatFieldPath } from "../../base/redaction/fieldPath.ts"
@@ -111,7 +111,7 @@ export class DeclaredFields {
 
   /** Identifies the schemas in every process, whatever the order of their fields. */
   get checksum(): number {
-    this.#checksum ??= Bytes.hash(JSON.stringify(encodeMask(this.mask)))
+    this.#checksum ??= hashString(JSON.stringify(encodeMask(this.mask)))
     return this.#checksum
   }
 

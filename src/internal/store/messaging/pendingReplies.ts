@@ -27,6 +27,7 @@ import type * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { isBytes } from "../../base/platform/realms.ts"
@@ -181,7 +182,7 @@ export class PendingReplies {
   get trim() {
     return runTransaction(this.#target, (tx) => {
       const begin = this.#trimmedUntil
-      const end = Bytes.keyAfter(this.#cursor)
+      const end = keyAfter(this.#cursor)
       tx.clearRange(begin, end)
       tx.onCommit.push(() => {
         // `resetCursor` or another trim may have moved the position in the meantime.
@@ -201,13 +202,13 @@ export class PendingReplies {
     const read = withAttempt((tx) =>
       Effect.gen({ self: this }, function*() {
         loop.watch(tx, watchKey)
-        const after = { begin: Bytes.keyAfter(this.#cursor), end: Ranges.endOf(log) }
+        const after = { begin: keyAfter(this.#cursor), end: Ranges.endOf(log) }
         const entries = yield* Chunks.peek(tx, after, PAGE_ROWS, "appended")
         const last = entries.at(-1)?.keys.at(-1)
         // Unless the page was full, the attempt's cache answers this read.
         const more = yield* last === undefined
           ? readAfter(tx, log, this.#cursor, 1)
-          : tx.getRange(Bytes.keyAfter(last), after.end, { limit: 1, snapshot: true })
+          : tx.getRange(keyAfter(last), after.end, { limit: 1, snapshot: true })
         return { entries, more }
       })
     )

@@ -15,6 +15,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Key from "../table/key.ts"
 import * as Table from "../table/table.ts"
@@ -141,7 +142,7 @@ export const writeActivity = Effect.fnUntraced(function*(
     // A maximum is raised by adding the difference, which is right only if the row has not changed since the read.
     for (const field of MAXIMA) {
       amounts[field] = Math.max(0, values[field] - stored[field])
-      if (amounts[field] > 0) tx.addReadConflict(Bytes.singleKeyRange(keys[index]!))
+      if (amounts[field] > 0) tx.addReadConflict(singleKeyRange(keys[index]!))
     }
     tx.add(keys[index]!, Counts.encode(amounts))
   })

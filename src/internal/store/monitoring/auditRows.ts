@@ -13,6 +13,7 @@ import * as Schema from "effect/Schema"
 import * as Struct from "effect/Struct"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Key from "../table/key.ts"
@@ -104,7 +105,7 @@ export const appendRecord = Effect.fnUntraced(function*(tx: Attempt, record: Aud
   const number = yield* nextNumber(tx)
   AuditRecords.in(tx.prefix, []).set(tx, [number], record)
   if (record.server !== undefined) tx.set(indexKey(tx, record.server, number), Value.empty.encode(null))
-  tx.addReadConflict(Bytes.singleKeyRange(fenceKey(tx, record.server)))
+  tx.addReadConflict(singleKeyRange(fenceKey(tx, record.server)))
   return number
 })
 

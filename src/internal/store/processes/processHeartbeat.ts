@@ -28,6 +28,7 @@ import * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
@@ -117,7 +118,7 @@ export const sweepRoles = (tx: Attempt): Effect.Effect<void> =>
   Effect.map(readRegistered(tx), ({ layers }) => {
     for (const { instance, record } of layers) {
       if (!hasLostRoles(tx, record)) continue
-      tx.addReadConflict(Bytes.singleKeyRange(recordOf(tx.prefix, instance).prefix))
+      tx.addReadConflict(singleKeyRange(recordOf(tx.prefix, instance).prefix))
       Roles.in(tx.prefix, []).clear(tx, [instance])
     }
   })
@@ -128,7 +129,7 @@ const removeIfExpired = (tx: Attempt, instance: Uint8Array): Effect.Effect<void>
   const { timeMillis } = tx
   return Effect.map(readRecord(tx, instance), (record) => {
     if (record !== undefined && timeMillis - record.renewedMillis <= EXPIRY_MILLIS) return
-    tx.addReadConflict(Bytes.singleKeyRange(row.prefix))
+    tx.addReadConflict(singleKeyRange(row.prefix))
     if (record !== undefined) Process.clear(tx, [instance])
     else row.set(tx, [], { hostname: "", pid: 0, startedMillis: timeMillis, renewedMillis: timeMillis })
   })
@@ -268,7 +269,7 @@ export class ProcessHeartbeat {
       if (hasRoles) roles.clear(tx, id)
       if (!hasKeys) return
       // A marker that is created meanwhile writes the record, and must make this deletion conflict.
-      tx.addReadConflict(Bytes.singleKeyRange(this.key))
+      tx.addReadConflict(singleKeyRange(this.key))
       Process.clear(tx, id)
       if (this.#markersInUse > 0) this.write(tx)
     })

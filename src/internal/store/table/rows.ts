@@ -11,6 +11,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { packTransient } from "../../base/encoding/transientKeys.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { mapRead } from "../../base/runtime/eager.ts"
@@ -122,7 +123,7 @@ export class Rows<K extends Tuple.Tuple, V> {
     if (after !== undefined) return Ranges.endOf(this.pack(after))
     // The bare prefix of a table can be the only row of another table, so it is left out unless it is a whole key.
     const isWholeKey = (within?.length ?? 0) === this.table.columns.length
-    return isWholeKey ? prefix : Bytes.keyAfter(prefix)
+    return isWholeKey ? prefix : keyAfter(prefix)
   }
 
   #endOf({ before, end }: Bounds<K>, prefix: Uint8Array): Uint8Array {
@@ -234,7 +235,7 @@ export class Rows<K extends Tuple.Tuple, V> {
 
   /** Returns the cursor of the page that follows a row. */
   cursorAfter({ chunkKeys, rawKey }: StoredRow, reverse = false): string {
-    return Cursor.encode(reverse ? rawKey : Bytes.keyAfter(chunkKeys?.at(-1) ?? rawKey), this.prefix)
+    return Cursor.encode(reverse ? rawKey : keyAfter(chunkKeys?.at(-1) ?? rawKey), this.prefix)
   }
 
   // --- writing ---

@@ -21,6 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import * as Key from "./key.ts"
@@ -148,7 +149,7 @@ export class Space<Id, P extends Tuple.Tuple, K extends Tuple.Tuple> {
         if (row === undefined) return { items, cursor: undefined }
         const found = Key.unpack(columns, row.key, prefix.length)
         items.push({ key: found?.elements as K | undefined, rawKey: row.key })
-        begin = found === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(row.key.subarray(0, found.offset))
+        begin = found === undefined ? keyAfter(row.key) : Ranges.endOf(row.key.subarray(0, found.offset))
       }
       return { items, cursor: Cursor.encode(begin, prefix) }
     })

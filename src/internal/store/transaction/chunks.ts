@@ -17,6 +17,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
+import { keyAfter, singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { Attempt, ReadMode } from "./attempt/attempt.ts"
 import { nextEntryKey } from "./logCursor.ts"
@@ -86,7 +87,7 @@ export const clear = (tx: Attempt, key: Uint8Array): void => tx.clearRange(key, 
 /** Clears a value that `peek` returned. Adds read conflicts so that only one transaction can clear it. */
 export const take = (tx: Attempt, value: ChunkedValue): void => {
   for (const key of value.keys) {
-    tx.addReadConflict(Bytes.singleKeyRange(key))
+    tx.addReadConflict(singleKeyRange(key))
     tx.clear(key)
   }
 }
@@ -197,7 +198,7 @@ export const peek = (
       // The first value has more chunks than were requested, and its keys say how many.
       const { key } = rows[0]!
       if (mode !== "appended") return scan(Math.max(countOf(key), rowLimit + 1))
-      const rest = { begin: Bytes.keyAfter(key), end: Ranges.endOf(key.subarray(0, -SUFFIX_BYTES)) }
+      const rest = { begin: keyAfter(key), end: Ranges.endOf(key.subarray(0, -SUFFIX_BYTES)) }
       const read = readResumably(tx, rest, { identity: [], decode: Effect.succeed })
       return Effect.map(read, (chunks) => assemble([rows[0]!, ...chunks], "complete", 1))
     })
@@ -219,7 +220,7 @@ export const page = Effect.fnUntraced(function*<A>(
 ): Effect.fn.Return<Page<A>> {
   const range = Cursor.narrow(Tuple.range([], prefix), prefix, cursor)
   const values = yield* peek(tx, range, limit)
-  const next = values.length === 0 ? undefined : Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
+  const next = values.length === 0 ? undefined : keyAfter(values.at(-1)!.keys.at(-1)!)
   const hasMore = next !== undefined && (yield* tx.getRange(next, range.end, { limit: 1, snapshot: true })).length > 0
   return { items: values.map(decode), cursor: hasMore ? Cursor.encode(next, prefix) : undefined }
 })

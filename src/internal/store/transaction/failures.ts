@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../../BackendError.ts"
 import { backendError } from "../../backend/shared/errors.ts"
-import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../base/diagnostics/safeInspection.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 
 const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([

@@ -5,7 +5,8 @@
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { viewAt } from "../../base/encoding/fixedWidth.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
@@ -31,10 +32,10 @@ export const readAfter = (
   cursor: Uint8Array,
   limit: number
 ): Effect.Effect<ReadonlyArray<KeyValue> | undefined> =>
-  Effect.flatMapEager(tx.getRange(Bytes.keyAfter(cursor), Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
+  Effect.flatMapEager(tx.getRange(keyAfter(cursor), Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
     if (rows.length > 0 || cursor.length === prefix.length) return Effect.succeed(rows)
     const stamp = unpackOrEmpty(cursor, prefix)[0]
     if (!(stamp instanceof Tuple.Versionstamp)) return Effect.undefined
-    const cursorVersion = Bytes.viewAt(stamp.bytes, 0).getBigUint64(0)
+    const cursorVersion = viewAt(stamp.bytes, 0).getBigUint64(0)
     return Effect.mapEager(tx.readVersion, (version) => version < cursorVersion ? undefined : rows)
   })

@@ -13,7 +13,7 @@ import * as Exit from "effect/Exit"
 import * as Schema from "effect/Schema"
 import type { Mutation } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../base/diagnostics/safeInspection.ts"
 import { Attempt } from "./attempt/attempt.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
 

@@ -25,6 +25,7 @@ import { conflictError } from "../../backend/postgres/errors.ts"
 import { type Partition, partitionOf } from "../../backend/postgres/partitions.ts"
 import type { PendingCommits } from "../../backend/postgres/userTransaction/pendingCommits.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { Attempt, type Keyspace } from "../transaction/attempt/attempt.ts"
 import type { RangeRead } from "../transaction/reads/reads.ts"
@@ -33,7 +34,7 @@ import type { EncodedMutation, ReadDigest, ReadResults, UserCall } from "./userC
 
 type Reads = Pick<DriverTransaction, "readVersion" | "get" | "getRange">
 
-const keyRead = (key: Uint8Array): RangeRead => ({ begin: key, end: Bytes.keyAfter(key), limit: 1, reverse: false })
+const keyRead = (key: Uint8Array): RangeRead => ({ begin: key, end: keyAfter(key), limit: 1, reverse: false })
 
 interface RangeResult {
   readonly rows: ReadonlyArray<KeyValue>
@@ -53,7 +54,7 @@ const toRangeResults = (reads: ReadonlyArray<RangeRead>, results: ReadResults): 
   const pending = overlappingWrites(reads, results.pending)
   const staged = overlappingWrites(reads, results.staged)
   return reads.map(({ begin, end }, i) => {
-    const isOverwritten = staged[i]!.some(([op]) => op !== "add") && equalsBytes(end, Bytes.keyAfter(begin))
+    const isOverwritten = staged[i]!.some(([op]) => op !== "add") && equalsBytes(end, keyAfter(begin))
     return {
       rows: rows[i]!,
       writes: [...pending[i]!, ...staged[i]!],

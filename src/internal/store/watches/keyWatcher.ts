@@ -28,6 +28,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { Coalescer, type CoalescerOptions } from "../../base/runtime/coalescer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -60,7 +61,7 @@ const watchCounter = memoizeAcrossCopies("watchCounter", (_processId: Uint8Array
 /** Returns the key whose watch reports the changes of `key`: its bucket, if the backend limits its watches. */
 const toWatchedKey = ({ backend, prefix }: Keyspace, key: Uint8Array): Uint8Array => {
   if (backend.maxWatches === undefined) return key
-  const hash = Bytes.hash(Bytes.toLatin1(key).slice(prefix.length))
+  const hash = hashString(Bytes.toLatin1(key).slice(prefix.length))
   const foldedHash = (hash ^ (hash >>> 16)) >>> 0
   return WatchBuckets.in(prefix, []).pack([foldedHash % BUCKET_COUNT])
 }

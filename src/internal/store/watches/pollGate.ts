@@ -8,6 +8,7 @@
  * 3. A loop can limit that wait for a tenant that is known to have changed (`maxMillis`). Idle tenants still wait.
  */
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import type { Keyspace } from "../transaction/attempt/attempt.ts"
 
@@ -64,7 +65,7 @@ export class PollGate {
     const minutes = Math.ceil(pollingTenants(backend).count / TENANTS_PER_MINUTE)
     if (minutes <= 1) return true
     // The offset spreads the polls of the tenants over time.
-    const offset = Bytes.hash(Bytes.toLatin1(prefix)) >>> 0
+    const offset = hashString(Bytes.toLatin1(prefix)) >>> 0
     const periodMillis = Math.min(minutes * 60_000, this.hasKnownChange ? maxMillis : Infinity)
     const ticksPerPoll = Math.ceil(periodMillis / intervalMillis)
     const isPollTick = (offset + this.#timerFirings) % ticksPerPoll === 0

@@ -30,6 +30,7 @@ import * as Metric from "effect/Metric"
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { hashString } from "../../base/encoding/hashString.ts"
 import { systemClock } from "../../base/platform/effectInternals.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
@@ -67,7 +68,7 @@ export const fallbacks = Metric.counter("effect_dgen_watch_fallbacks_total", {
 const pollDelayMillis = (keyString: string, isReliable: boolean): number => {
   const interval = isReliable ? RELIABLE_POLL_INTERVAL_MILLIS : POLL_INTERVAL_MILLIS
   const half = interval / 2
-  return interval - (Bytes.hash(keyString) % half)
+  return interval - (hashString(keyString) % half)
 }
 
 /** A key whose local notifications the loop receives, with its store watch. */

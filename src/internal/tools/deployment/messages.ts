@@ -5,7 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { decodeHeader } from "../../queue/itemHeader.ts"
@@ -72,7 +72,7 @@ export const checkMessages = (
       const [, tuid, table] = found?.elements ?? []
       const from = SOURCES.get(table as string)
       const skipsTable = found !== undefined && from === undefined
-      next = skipsTable ? Ranges.endOf(key.subarray(0, found.offset)) : Bytes.keyAfter(key)
+      next = skipsTable ? Ranges.endOf(key.subarray(0, found.offset)) : keyAfter(key)
       if (from === undefined) continue
       for (const envelope of from.decode(value)) {
         if (from.kind === "message" && Envelopes.isExpired(envelope, tx.timeMillis)) continue

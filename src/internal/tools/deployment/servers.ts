@@ -10,7 +10,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { ServerList } from "../../queue/readyIndex.ts"
@@ -118,7 +118,7 @@ const readAhead = Effect.fnUntraced(function*(tx: Attempt, servers: ReadonlyArra
   for (let step = 1; bytes < READ_AHEAD.maxBytes; step++) {
     const rows = yield* tx.getRange(begin, end, { limit, snapshot: true })
     if (rows.length < limit) return
-    begin = Bytes.keyAfter(rows.at(-1)!.key)
+    begin = keyAfter(rows.at(-1)!.key)
     for (const { key, value } of rows) bytes += key.length + value.length
     const expectedProgress = servers[step * READ_AHEAD.minServers]?.prefix ?? end
     if (Tuple.compareBytes(begin, expectedProgress) < 0) return

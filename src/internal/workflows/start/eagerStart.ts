@@ -13,7 +13,7 @@
  */
 import type * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
-import * as Bytes from "../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import type { JobTypeModel } from "../../jobs/definition/model.ts"
@@ -59,7 +59,7 @@ export interface EagerRun {
 /** Assumes the values that the run's last transaction reads. The commit validates them, which saves a round trip. */
 export const predictEnd = (tx: Attempt, address: Address, eager: EagerRun | undefined): void => {
   if (eager?.lease === undefined || tx.timeMillis - eager.payload.at > SHORT_RUN_MILLIS) return
-  speculate(tx, Bytes.singleKeyRange(Executions.jobScopeOf(tx, address).keys.ownLease(address.id)), eager.lease)
+  speculate(tx, singleKeyRange(Executions.jobScopeOf(tx, address).keys.ownLease(address.id)), eager.lease)
   expectEmpty(tx, keyOf(tx, address, "parent"))
 }
 
@@ -100,7 +100,7 @@ export class EagerStarter {
     if (this.#emptyReadStreak >= MIN_HIT_STREAK) {
       // The keys are assumed to be absent. The commit checks that before it takes the lock, which also warms them up.
       const absent = needsWarmUp(tx) ? [...keys, ...warmUpKeys()] : keys
-      absent.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
+      absent.forEach((key) => speculate(tx, singleKeyRange(key), undefined))
     }
     const [jobRow, stateRow, settings] = yield* withWarmUp(tx, allReads(keys.map((key) => tx.get(key))), warmUpKeys)
     const exists = jobRow !== undefined || stateRow !== undefined

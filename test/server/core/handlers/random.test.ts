@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Option, Random, Schema } from "effect"
 import { Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
-import * as Bytes from "../../../../src/internal/base/encoding/bytes.ts"
+import { hashString } from "../../../../src/internal/base/encoding/hashString.ts"
 import { newIdentity } from "../../../../src/internal/base/encoding/identity.ts"
 import { itVirtual } from "../../../support/itVirtual.ts"
 
@@ -50,7 +50,7 @@ const collidingNames = (): ReadonlyArray<string> => {
   const names = new Map<number, string>()
   for (let i = 0;; i++) {
     const name = (i * 2_654_435_761).toString(36)
-    const hash = Bytes.hash(`Dice ["${name}"]`)
+    const hash = hashString(`Dice ["${name}"]`)
     if (names.has(hash)) return [names.get(hash)!, name]
     names.set(hash, name)
   }

@@ -8,7 +8,8 @@ import * as Effect from "effect/Effect"
 import * as HttpApiMiddleware from "effect/http-api/HttpApiMiddleware"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { formatArgument, formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
 import { describeUnresolved } from "../../../base/diagnostics/unresolved.ts"
 import {
   namesOf,

@@ -18,6 +18,7 @@
  *    earlier request of the group writes the key, the watch fires at once.
  */
 import type { KeyRange } from "../../../../Backend.ts"
+import { lowerBound } from "../../../base/collections/binarySearch.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { addBytes } from "../../../base/encoding/counters.ts"
 import type { SpeculativeRead } from "../../shared/speculation.ts"
@@ -53,7 +54,7 @@ class KeySet {
   }
 
   addRange(begin: string, end: string): void {
-    const from = Bytes.lowerBound(this.#ends, begin)
+    const from = lowerBound(this.#ends, begin)
     let to = from
     for (; to < this.#begins.length && this.#begins[to]! <= end; to++) {
       if (this.#begins[to]! < begin) begin = this.#begins[to]!
@@ -77,7 +78,7 @@ class KeySet {
   }
 
   #firstEndingAfter(key: string): number {
-    const index = Bytes.lowerBound(this.#ends, key)
+    const index = lowerBound(this.#ends, key)
     return this.#ends[index] === key ? index + 1 : index
   }
 }

@@ -13,6 +13,8 @@
 import type { CommitRequest, KeyRange, Mutation } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { addBytes } from "../../../base/encoding/counters.ts"
+import { writeUint16, writeUint32 } from "../../../base/encoding/fixedWidth.ts"
+import { SingleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { VERSIONSTAMP_BYTES, type VersionstampedKey, versionstampedKeyRange } from "../../shared/values.ts"
 import { invalidArgumentError, multipleDirectoriesError } from "../errors.ts"
 import { type Partition, partitionOf, partitionOfRange } from "../partitions.ts"
@@ -35,9 +37,9 @@ export interface ReadWriteSet {
 
 export const toVersionstamp = (version: bigint, index: number): Uint8Array => {
   const stamp = new Uint8Array(VERSIONSTAMP_BYTES)
-  Bytes.writeUint32(stamp, 0, Number(version >> 32n))
-  Bytes.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
-  Bytes.writeUint16(stamp, 8, index)
+  writeUint32(stamp, 0, Number(version >> 32n))
+  writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
+  writeUint16(stamp, 8, index)
   return stamp
 }
 
@@ -104,7 +106,7 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
   for (const range of request.readConflicts) {
     partitions.add(partitionOfRange(range))
     size += range.begin.length
-    if (range instanceof Bytes.SingleKeyRange) readKeys.push(range.latin1)
+    if (range instanceof SingleKeyRange) readKeys.push(range.latin1)
     else {
       const [begin, end] = [Bytes.toLatin1(range.begin), Bytes.toLatin1(range.end)]
       if (end === `${begin}\0`) readKeys.push(begin)

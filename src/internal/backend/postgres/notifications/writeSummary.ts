@@ -8,6 +8,7 @@
  */
 import { type Cipheriv, createCipheriv, createSecretKey, type KeyObject, randomBytes } from "node:crypto"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { hashString } from "../../../base/encoding/hashString.ts"
 import type { ReadWriteSet } from "../commits/writeSet.ts"
 import { hmac } from "./hmac.ts"
 
@@ -18,7 +19,7 @@ export interface WriteSummary {
 }
 
 /** Returns the hash of a key as a signed integer, which V8 stores without allocating. */
-export const hashKey = (key: string): number => Bytes.hash(key) | 0
+export const hashKey = (key: string): number => hashString(key) | 0
 
 export const summarize = (rwSets: ReadonlyArray<ReadWriteSet>): WriteSummary => {
   const keyHashes = new Set<number>()

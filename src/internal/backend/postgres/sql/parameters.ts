@@ -3,7 +3,7 @@
  *
  * One query carries many keys and values. In the text format they would be hexadecimal, and so twice as large.
  */
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { writeUint32 } from "../../../base/encoding/fixedWidth.ts"
 
 /** A bind parameter: binary, text or NULL. */
 export type Parameter = Buffer | string | null
@@ -51,13 +51,13 @@ export const array = <T extends ElementType>(type: T, values: ReadonlyArray<Elem
   for (const element of elements) size += 4 + byteLength(element)
   const buffer = Buffer.allocUnsafe(size)
   buffer.set(ARRAY_HEADERS[type])
-  Bytes.writeUint32(buffer, LENGTH_OFFSET, elements.length)
+  writeUint32(buffer, LENGTH_OFFSET, elements.length)
   let offset = ARRAY_HEADER_BYTES
   for (const element of elements) {
     const length = byteLength(element)
-    Bytes.writeUint32(buffer, offset, element === undefined ? NULL_LENGTH : length)
+    writeUint32(buffer, offset, element === undefined ? NULL_LENGTH : length)
     offset += 4
-    if (typeof element === "number") Bytes.writeUint32(buffer, offset, element)
+    if (typeof element === "number") writeUint32(buffer, offset, element)
     else if (typeof element === "bigint") buffer.writeBigInt64BE(element, offset)
     else if (typeof element === "string") buffer.write(element, offset, "latin1")
     else if (element !== undefined) buffer.set(element, offset)

@@ -13,10 +13,10 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
 import { getCodec, tryPackValue } from "../../../base/encoding/codec.ts"
 import { canonicalPayload, IDENTITY_LENGTH } from "../../../base/encoding/identity.ts"
 import { decodeMsgpack } from "../../../base/encoding/msgpack.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { resemblesOptions } from "../../../base/options/unknownOptions.ts"
 import { currentTraceContext } from "../../../base/telemetry/traceContext.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
@@ -264,7 +264,7 @@ export const makeCallPrecheck = (
     } else {
       // Most idempotency keys are new, so assume that no record exists. The commit validates that assumption, which
       // saves a round trip.
-      for (const storeKey of keys) speculate(tx, Bytes.singleKeyRange(storeKey), undefined)
+      for (const storeKey of keys) speculate(tx, singleKeyRange(storeKey), undefined)
     }
     const original = yield* findOriginal(tx, server, call)
     if (original !== undefined) return yield* Effect.fail(original)

@@ -7,7 +7,7 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../../Tuple.ts"
 import { formatThrownMessage, markReported } from "../../../base/diagnostics/formatError.ts"
-import { isInstanceOf, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { isInstanceOf, tryOr } from "../../../base/diagnostics/safeInspection.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { getCodec, packValue, tryPackValue, unpackValue } from "../../../base/encoding/codec.ts"
 import {

@@ -10,7 +10,7 @@
  * 2. Another process can remove a message unnoticed, so the oldest of more than `MAX_MESSAGES` is forgotten too.
  */
 import * as Cause from "effect/Cause"
-import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { ImpureHandler } from "../../definition/errors/errors.ts"
 import { HandlerCrash, type IncomingMessage } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"

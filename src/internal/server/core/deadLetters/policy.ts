@@ -8,7 +8,7 @@
  */
 import * as Cause from "effect/Cause"
 import type { BackendError } from "../../../../BackendError.ts"
-import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { isCausedByTransaction, isStoreFailure } from "../../../store/transaction/failures.ts"
 import { ImpureTransaction } from "../../../store/transaction/strictMode.ts"
 import type { Options } from "../../definition/model.ts"

@@ -10,7 +10,7 @@
  * 3. Nor does a definition with transactional calls. Those calls change the state, so the assumption would often be wrong.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
@@ -103,7 +103,7 @@ const canSpeculate = ({ definition }: ServerInstance, tx: Attempt, batch: Readon
 
 const assumeUnchanged = ({ cache, hitStreak, keys }: ServerInstance, tx: Attempt): void => {
   if (hitStreak < MIN_HIT_STREAK || cache.record === undefined) return
-  speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode(cache.record.header))
+  speculate(tx, singleKeyRange(keys.header), Header.encode(cache.record.header))
   speculate(tx, keys.allItems, undefined)
-  speculate(tx, Bytes.singleKeyRange(keys.backoff), undefined)
+  speculate(tx, singleKeyRange(keys.backoff), undefined)
 }

@@ -17,7 +17,7 @@
 import * as Effect from "effect/Effect"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
-import { tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { suspendEager } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"

@@ -10,7 +10,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { StateError } from "../../../../StateCodec.ts"
-import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { isResolved } from "../../../base/runtime/eager.ts"
 import { OutdatedState } from "../../storage/state.ts"
 import { isImpure, recallImpure, rememberImpure } from "../deadLetters/impureMessages.ts"

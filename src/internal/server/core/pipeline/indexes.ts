@@ -13,7 +13,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"
 import { IndexWriter } from "../../features/indexes/writer.ts"

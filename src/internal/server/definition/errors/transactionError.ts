@@ -1,7 +1,7 @@
 /** The errors of the library that a handler may leave uncaught without declaring them (decision 55). */
 import { StateError } from "../../../../StateCodec.ts"
-import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
+import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import {
   Halt,
   JobExists,

@@ -26,6 +26,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../../base/recurrence/missed.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -237,7 +238,7 @@ export class Lease {
 
   #take(tx: Attempt, row: ProjectionRow): Step {
     const { keys, lease } = this.#cursor
-    tx.addReadConflict(Bytes.singleKeyRange(keys.row))
+    tx.addReadConflict(singleKeyRange(keys.row))
     keys.write(tx, { ...row, lease })
     keys.notify(tx, "change")
     return { _tag: "Acquired" }

@@ -10,7 +10,7 @@ import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { InvalidTuid } from "../../definition/errors/errors.ts"
@@ -134,7 +134,7 @@ const firstEvents = ({ entries, isDeletion }: LogPage): ReadonlyArray<StoredEven
 
 /** Makes the transaction that has read a page conflict with a kill of one of its servers. */
 export const conflictWithKills = (tx: Attempt, page: LogPage): void => {
-  for (const { log } of firstEvents(page)) tx.addReadConflict(Bytes.singleKeyRange(log.floor))
+  for (const { log } of firstEvents(page)) tx.addReadConflict(singleKeyRange(log.floor))
 }
 
 /**

@@ -21,6 +21,8 @@ import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../../base/encoding/codec.ts"
+import { readUint32, viewAt, writeFloat64, writeUint32 } from "../../../base/encoding/fixedWidth.ts"
+import { hashString } from "../../../base/encoding/hashString.ts"
 import { hash } from "../../../queue/readyIndex.ts"
 import * as Key from "../../../store/table/key.ts"
 import { isTime } from "../../../store/table/limits.ts"
@@ -91,11 +93,11 @@ export const encodeRows = (
 ): { readonly event: Uint8Array; readonly order: Uint8Array } => {
   const isInline = contents.length <= MAX_INLINE_BYTES
   const event = Bytes.allocUnsafe(HEADER_BYTES + (isInline ? contents.length : 0))
-  Bytes.writeUint32(event, 0, hash(attemptId))
-  Bytes.writeUint32(event, 4, hash(attemptId, 1))
-  Bytes.writeFloat64(event, NONCE_BYTES, timeMillis)
-  Bytes.writeUint32(event, VERSION_OFFSET, version)
-  Bytes.writeUint32(event, SIZE_OFFSET, contents.length)
+  writeUint32(event, 0, hash(attemptId))
+  writeUint32(event, 4, hash(attemptId, 1))
+  writeFloat64(event, NONCE_BYTES, timeMillis)
+  writeUint32(event, VERSION_OFFSET, version)
+  writeUint32(event, SIZE_OFFSET, contents.length)
   if (isInline) event.set(contents, HEADER_BYTES)
   // The order row has the same header, and then the packed tuid, with which the prefix of the log ends.
   const tuidOffset = log.shared.logs.length - HEADER_BYTES
@@ -106,7 +108,7 @@ export const encodeRows = (
 
 /** Returns the time of an event row or an order row, or `undefined` if the row is damaged. */
 export const decodeTime = (value: Uint8Array): number | undefined => {
-  const millis = value.length < HEADER_BYTES ? undefined : Bytes.viewAt(value, NONCE_BYTES).getFloat64(0)
+  const millis = value.length < HEADER_BYTES ? undefined : viewAt(value, NONCE_BYTES).getFloat64(0)
   return isTime(millis) ? millis : undefined
 }
 
@@ -116,14 +118,14 @@ export const decodeEventRow = (log: EventLogKeys, position: Position, value: Uin
   if (timeMillis === undefined) {
     return { log, id, timeMillis: 0, version: 1, size: 0, contents: undefined }
   }
-  const size = Bytes.readUint32(value, SIZE_OFFSET)
+  const size = readUint32(value, SIZE_OFFSET)
   const contents = value.length === HEADER_BYTES + size ? value.subarray(HEADER_BYTES) : undefined
-  return { log, id, timeMillis, version: Bytes.readUint32(value, VERSION_OFFSET), size, contents }
+  return { log, id, timeMillis, version: readUint32(value, VERSION_OFFSET), size, contents }
 }
 
 /** Returns the size of the contents that an event's row states, or 0 if the row is damaged. */
 export const decodeEventSize = (value: Uint8Array): number =>
-  decodeTime(value) === undefined ? 0 : Bytes.readUint32(value, SIZE_OFFSET)
+  decodeTime(value) === undefined ? 0 : readUint32(value, SIZE_OFFSET)
 
 /**
  * Returns a decoder of order rows to events without contents. Rows of one server share their `EventLogKeys`. A damaged
@@ -139,7 +141,7 @@ export const makeOrderRowDecoder = (shared: DefinitionEventKeys) => {
       logs.set(name, new EventLogKeys(shared, tuid ?? []))
     }
     const id = eventId(positionOf(key), value)
-    const size = name === "" ? 0 : Bytes.readUint32(value, SIZE_OFFSET)
+    const size = name === "" ? 0 : readUint32(value, SIZE_OFFSET)
     return { log: logs.get(name)!, id, timeMillis: timeMillis ?? 0, version: 1, size, contents: undefined }
   }
 }
@@ -151,8 +153,8 @@ export const isDamagedOrderRow = ({ log }: StoredEvent): boolean => log.tuid.len
 const withChecksum = (log: EventLogKeys, id: EventId): string => {
   const bytes = Buffer.alloc(ID_BYTES + 4)
   bytes.set(id.subarray(0, ID_BYTES))
-  const address = Bytes.hash(log.shared.name, hash(log.packedTuid))
-  Bytes.writeUint32(bytes, ID_BYTES, hash(bytes.subarray(0, ID_BYTES), address))
+  const address = hashString(log.shared.name, hash(log.packedTuid))
+  writeUint32(bytes, ID_BYTES, hash(bytes.subarray(0, ID_BYTES), address))
   return bytes.toString("base64url")
 }
 

@@ -11,6 +11,7 @@
  */
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { writeUint16 } from "../../../base/encoding/fixedWidth.ts"
 import { cachePerDefinition } from "../../../queue/spaces.ts"
 import * as Key from "../../../store/table/key.ts"
 import * as Table from "../../../store/table/table.ts"
@@ -36,7 +37,7 @@ export const pendingPositionKey = (prefix: Uint8Array, userVersion: number): Uin
   const key = Bytes.allocUnsafe(stampOffset(prefix) + POSITION_BYTES).fill(0xff)
   key.set(prefix)
   key.set(VERSIONSTAMP_CODE, prefix.length)
-  Bytes.writeUint16(key, key.length - 2, userVersion)
+  writeUint16(key, key.length - 2, userVersion)
   return key
 }
 

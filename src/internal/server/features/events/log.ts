@@ -16,6 +16,7 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { sameValue } from "../../../backend/shared/values.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter, singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -144,7 +145,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const prefix = log.events
   const afterKey = after === undefined ? undefined : positionKey(prefix, positionOfId(after))
   const logEnd = yield* committedEnd(tx, log)
-  const end = reverse && afterKey !== undefined ? minKey(Bytes.keyAfter(afterKey), logEnd) : logEnd
+  const end = reverse && afterKey !== undefined ? minKey(keyAfter(afterKey), logEnd) : logEnd
   // Two more rows may be needed: one shows whether more events follow, and one is the event `after` itself.
   const options = { limit: limit + (after === undefined ? 1 : 2), reverse, snapshot: true }
   const mode = isSerializable ? "conflict" : "snapshot"
@@ -156,7 +157,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   // A read from the start finds the hidden events of a killed server first, so it is repeated above the floor.
   const beginsBelowFloor = floor !== undefined && !reverse && sameValue(after ?? LOG_START, LOG_START)
   const rows = beginsBelowFloor
-    ? yield* tx.getRange(Bytes.keyAfter(positionKey(prefix, positionOf(floor))), end, options)
+    ? yield* tx.getRange(keyAfter(positionKey(prefix, positionOf(floor))), end, options)
     : firstRows
   const trimmed = lastTrimmed === undefined || isBelowFloor(positionOfId(lastTrimmed), floor) ? undefined : lastTrimmed
   const visible = rows.filter(({ key }) => !isBelowFloor(positionOf(key), floor))
@@ -169,7 +170,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const hasMore = events.length < visible.length
   const includesEnd = reverse ? after === undefined : !hasMore
   // An append would change a page that includes the end of the log, and each append writes `head`.
-  if (isSerializable && includesEnd) tx.addReadConflict(Bytes.singleKeyRange(log.head))
+  if (isSerializable && includesEnd) tx.addReadConflict(singleKeyRange(log.head))
   return { events, hasMore, trimmed } satisfies LogPage as LogPage
 })
 
@@ -190,7 +191,7 @@ export const orderRangeAfter = (
   after?: Position,
   before?: Position
 ): Tuple.KeyRange => ({
-  begin: after?.length ? Bytes.keyAfter(positionKey(order, after)) : order,
+  begin: after?.length ? keyAfter(positionKey(order, after)) : order,
   end: before === undefined ? Ranges.endOf(order) : positionKey(order, before)
 })
 
@@ -230,7 +231,7 @@ export const readOrderedEvents = Effect.fnUntracedEager(function*(
 const readEventRows = (tx: Attempt, log: EventLogKeys, entries: ReadonlyArray<StoredEvent>) => {
   const prefix = log.events
   const keyOf = ({ id }: StoredEvent) => positionKey(prefix, positionOfId(id))
-  const range = tx.getRange(keyOf(entries[0]!), Bytes.keyAfter(keyOf(entries.at(-1)!)), { snapshot: true })
+  const range = tx.getRange(keyOf(entries[0]!), keyAfter(keyOf(entries.at(-1)!)), { snapshot: true })
   return Effect.mapEager(allReads([tx.get(log.floor, "snapshot"), range]), ([floor, rows]) => {
     const values = new Map(rows.map(({ key, value }) => [Bytes.toLatin1(positionOf(key)), value]))
     return entries.flatMap((entry) => {

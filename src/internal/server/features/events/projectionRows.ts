@@ -23,6 +23,7 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter, singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { packStampedTuple } from "../../../base/encoding/tuple/writer.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -171,7 +172,7 @@ export class ProjectionKeys {
    */
   advance(tx: Attempt, row: ProjectionRow, position: Position, passesDeletions: boolean): void {
     this.write(tx, { ...row, position, failure: null })
-    if (passesDeletions) tx.clearRange(this.deletions, Bytes.keyAfter(positionKey(this.deletions, position)))
+    if (passesDeletions) tx.clearRange(this.deletions, keyAfter(positionKey(this.deletions, position)))
     changeWatchKey(tx, this.events.progressWatch)
   }
 
@@ -214,7 +215,7 @@ export const lowestProjectionPosition = (
   tx: Attempt,
   keys: DefinitionEventKeys
 ): Effect.Effect<Uint8Array | undefined> => {
-  tx.addReadConflict(Bytes.singleKeyRange(ProjectionVersion.prefixOf(keys)))
+  tx.addReadConflict(singleKeyRange(ProjectionVersion.prefixOf(keys)))
   return Effect.map(
     Projections.of(keys).range(tx, { snapshot: true }),
     (rows) => rows.map(({ value = INITIAL_ROW }) => value.position).sort(Tuple.compareBytes)[0]
@@ -256,7 +257,7 @@ export const eraseProjectionErrors = (tx: Attempt, definition: string): Effect.E
   Effect.map(Projections.in(tx.prefix, [definition]).range(tx, { snapshot: true }), (rows) => {
     for (const { key: [name], rawKey, value } of rows.filter(Table.isIntact)) {
       if (value.failure === null) continue
-      tx.addReadConflict(Bytes.singleKeyRange(rawKey))
+      tx.addReadConflict(singleKeyRange(rawKey))
       const failure = { ...value.failure, message: ERASED_MESSAGE }
       new ProjectionKeys(tx.prefix, definition, name).retry(tx, { ...value, failure })
     }

@@ -23,7 +23,7 @@
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter, singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { packStampedTuple } from "../../../base/encoding/tuple/writer.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -84,7 +84,7 @@ const deleteEventsThrough = (tx: Attempt, log: EventLogKeys, last: Position, fir
 /** Returns whether a log has any row. The transaction conflicts with an append only if it has none. */
 const logExists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
   Effect.mapEager(tx.get(log.head, "snapshot"), (head) => {
-    if (head === undefined) tx.addReadConflict(Bytes.singleKeyRange(log.head))
+    if (head === undefined) tx.addReadConflict(singleKeyRange(log.head))
     return head !== undefined
   })
 
@@ -115,7 +115,7 @@ export const killLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const [hasRows, floor] = yield* allReads([logExists(tx, log), tx.get(log.floor, "snapshot")])
   if (!hasRows) return "none"
   if (floor !== undefined && isBelowFloor((yield* readLastPosition(tx, log)) ?? NO_POSITION, floor)) {
-    tx.addReadConflict(Bytes.singleKeyRange(log.head))
+    tx.addReadConflict(singleKeyRange(log.head))
     return "wasHidden"
   }
   tx.setVersionstampedValue(log.floor, FLOOR.bytes, FLOOR.position)
@@ -149,7 +149,7 @@ export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log:
   const floor = yield* tx.get(log.floor)
   if (floor === undefined) return { removed: 0, isDone: true } satisfies CleanResult
   const prefix = log.events
-  const rows = yield* tx.getRange(prefix, Bytes.keyAfter(positionKey(prefix, positionOf(floor))), { limit })
+  const rows = yield* tx.getRange(prefix, keyAfter(positionKey(prefix, positionOf(floor))), { limit })
   let bytes = 0
   const positions = rows
     .filter(({ key, value }, index) => {
@@ -214,7 +214,7 @@ export const findTrimmable = Effect.fnUntracedEager(function*(
   if (oldest === undefined) return { rows: [], next: "append" }
   if (dueMillis(oldest) > tx.timeMillis) return { rows: [], next: dueMillis(oldest) }
   const consumed = yield* lowestProjectionPosition(tx, keys)
-  const consumedEnd = consumed === undefined ? end : Bytes.keyAfter(positionKey(keys.order, consumed))
+  const consumedEnd = consumed === undefined ? end : keyAfter(positionKey(keys.order, consumed))
   const rows = yield* tx.getRange(begin, consumedEnd, { limit, snapshot: true })
   if (rows.length === 0) return { rows, next: "projection" }
   const firstUnexpired = rows.findIndex((row) => dueMillis(row) > tx.timeMillis)
@@ -243,7 +243,7 @@ export const trimExpired = Effect.fnUntracedEager(function*(
     if (!lastByLog.has(row.log)) prefixBytes += row.log.prefix.length
     lastByLog.set(row.log, row.id)
   }
-  const trimmed = { begin: keys.order, end: Bytes.keyAfter(rows[removed - 1]!.key) }
+  const trimmed = { begin: keys.order, end: keyAfter(rows[removed - 1]!.key) }
   tx.addReadConflict(trimmed)
   tx.clearRange(rows[0]!.key, trimmed.end)
   tx.set(keys.trimWatch, positionOf(rows[removed - 1]!.key))

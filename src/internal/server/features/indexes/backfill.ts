@@ -25,7 +25,7 @@ import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { forkScopedClean } from "../../../base/platform/asyncContext.ts"
 import { backgroundLoop, jitteredMillis } from "../../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -125,7 +125,7 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
   const needsIndexing = headerBytes !== undefined && !isIndexed
   if (!Storage.isActive(catalog, id)) return "unchanged"
   if (!hasPendingRows && !needsIndexing) return "unchanged"
-  if (!isIndexed) tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+  if (!isIndexed) tx.addReadConflict(singleKeyRange(keys.header))
   const finding = headerBytes && (yield* indexStoredServer(definition, keys, id, headerBytes, catalog))
   if (finding === undefined) {
     if (hasPendingRows) entries.clearPending()

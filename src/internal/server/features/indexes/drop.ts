@@ -13,7 +13,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -46,7 +46,7 @@ const dropFromServer = (tx: Attempt, name: string, id: string, tuid: Tuple.Tuple
     if (!isDropping(catalog, id)) return
     const header = Header.tryDecode(bytes)
     if (header?.indexes?.includes(id)) {
-      tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+      tx.addReadConflict(singleKeyRange(keys.header))
       writeHeader(tx, keys, { ...header, indexes: header.indexes.filter((other) => other !== id) })
     }
     for (const key of stored.keys()) entries.remove(key)

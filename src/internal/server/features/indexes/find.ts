@@ -11,6 +11,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { hashString } from "../../../base/encoding/hashString.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import * as Rules from "../../../base/options/options.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -87,7 +88,7 @@ export const parseQuery = Effect.fnUntracedEager(function*(
 
 /** A cursor is the position of an entry, and a checksum that binds it to the definition and the index version. */
 const encodeCursor = ({ definition, index }: Query, position: Uint8Array): string => {
-  const checksum = Bytes.hash(Bytes.toLatin1(Tuple.pack([definition.name, index.id, position]))) >>> 0
+  const checksum = hashString(Bytes.toLatin1(Tuple.pack([definition.name, index.id, position]))) >>> 0
   return `${Buffer.from(position).toString("base64url")}.${checksum.toString(36)}`
 }
 

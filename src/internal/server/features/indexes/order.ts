@@ -12,6 +12,7 @@
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import { Code, escapeByte } from "../../../base/encoding/tuple/element.ts"
 import { endOf } from "../../../base/encoding/tuple/ranges.ts"
 import { unpackLeading } from "../../../base/encoding/tuple/reader.ts"
@@ -154,7 +155,7 @@ export const splitBehind = (
   entry: Uint8Array,
   reverse: boolean
 ): { readonly passed: Selection; readonly remaining: Selection } => {
-  const cut = cutAt(reverse ? entry : Bytes.keyAfter(entry))
+  const cut = cutAt(reverse ? entry : keyAfter(entry))
   const [before, after] = [keep(selection, "before", cut), keep(selection, "after", cut)]
   return reverse ? { passed: after, remaining: before } : { passed: before, remaining: after }
 }
@@ -198,7 +199,7 @@ export const readInOrder = Effect.fnUntraced(function*<Row extends Positioned>(
     const unread = ranges.flatMap(({ begin, end }, i) => {
       const last = parts[i]![limit - 1]?.position
       if (last === undefined) return []
-      return [reverse ? { begin, end: last } : { begin: Bytes.keyAfter(last), end }]
+      return [reverse ? { begin, end: last } : { begin: keyAfter(last), end }]
     })
     ranges = splitBehind(unread, rows.at(-1)!.position, reverse).passed
   }

@@ -21,6 +21,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -140,7 +141,7 @@ export class IndexReader {
       // lists the indexes that cover the server, therefore needs no read conflict.
       if (header?.indexes?.includes(this.#index.id)) return "indexed"
       if (inserter === undefined) {
-        tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+        tx.addReadConflict(singleKeyRange(keys.header))
         tx.contendFor(keys, "read")
       }
       const read = header &&

@@ -32,7 +32,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter, singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import * as Table from "../../../store/table/table.ts"
@@ -204,7 +204,7 @@ export class IndexWriter {
     }
     if (!isSame) this.indexes = indexedIds
     if (!hasWritten || this.isNew) return
-    tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+    tx.addReadConflict(singleKeyRange(keys.header))
     // The state is written only after the transaction's last message. Listing the indexes in the header now makes
     // queries in this transaction use the new entries, instead of computing keys from the old state.
     if (!isSame && this.#header.version !== "") writeInterimHeader(tx, keys, { ...this.#header, indexes: indexedIds })
@@ -297,7 +297,7 @@ export class IndexWriter {
       for (const id of versions) {
         const key = Storage.IndexSpace.prefix(tx.prefix, [definition.name, id])
         if (id === index.id) tx.clear(key)
-        else tx.addReadConflict(Bytes.singleKeyRange(key))
+        else tx.addReadConflict(singleKeyRange(key))
       }
       return undefined
     })
@@ -353,7 +353,7 @@ export class IndexWriter {
           higherRanked.push(tuid)
         }
         if (rows.length < HOLDER_PAGE_SIZE) return { holder: undefined, isTie: false, higherRanked }
-        begin = Bytes.keyAfter(rows.at(-1)!.rawKey)
+        begin = keyAfter(rows.at(-1)!.rawKey)
       }
     })
   }

@@ -19,6 +19,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../../base/encoding/codec.ts"
+import { hashString } from "../../../base/encoding/hashString.ts"
 import { isBytes } from "../../../base/platform/realms.ts"
 import { genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
 import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
@@ -128,7 +129,7 @@ export const promoteNextAction = Effect.fnUntraced(function*(
   if (row === undefined) return clearOutbox(tx, name, tuid)
   // A damaged action keeps its stored bytes as its payload.
   const entry = row.value ?? {
-    id: `damaged-${Bytes.hash(Bytes.toHex(row.rawKey)).toString(16)}-${tx.transactionId}`,
+    id: `damaged-${hashString(Bytes.toHex(row.rawKey)).toString(16)}-${tx.transactionId}`,
     tag: DAMAGED_TAG,
     data: packValue(encodeActionData(
       tuid,

@@ -11,7 +11,7 @@
  */
 import * as Effect from "effect/Effect"
 import { formatTuid } from "../../../base/diagnostics/formatTuid.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
@@ -57,7 +57,7 @@ const protectFromChanges = (agenda: Agenda): Effect.Effect<Agenda> => {
   }
   // A caller-managed transaction is part of the application's own SQL transaction. Its reads are validated by comparing
   // values, and the fence has none.
-  if (row.isSplit && !tx.isCallerManaged) tx.addReadConflict(Bytes.singleKeyRange(fenceKey(keys)))
+  if (row.isSplit && !tx.isCallerManaged) tx.addReadConflict(singleKeyRange(fenceKey(keys)))
   else agenda.addReadConflict()
   // It cannot reserve a turn either, so a busy server could change the packed row before each of its commits. If the
   // row does change first, the agenda is split in the background, so that the application's retry succeeds.

@@ -25,7 +25,7 @@
  * 5. If another fiber of the transaction writes while an operation is reading, the operation does not act on that read.
  */
 import * as Effect from "effect/Effect"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter, singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { notifyAlarm } from "../../../queue/notificationLog.ts"
 import { markReady, type ServerRef } from "../../../queue/readyIndex.ts"
@@ -61,7 +61,7 @@ const MIN_SPLIT_MILLIS = 60_000
  * Returns the fence, a key that never has a value. Packing or deleting a split agenda clears it, so a read conflict on it
  * detects those two changes and no other change of the row.
  */
-export const fenceKey = (keys: AgendaKeys): Uint8Array => Bytes.keyAfter(keys.agenda)
+export const fenceKey = (keys: AgendaKeys): Uint8Array => keyAfter(keys.agenda)
 
 const withoutId = <Timer extends FiredTimer>(timers: ReadonlyArray<Timer>, id: string): Array<Timer> =>
   timers.filter((timer) => timer.id !== id)
@@ -91,7 +91,7 @@ export class Agenda {
   }
 
   addReadConflict(): void {
-    this.tx.addReadConflict(Bytes.singleKeyRange(this.#key))
+    this.tx.addReadConflict(singleKeyRange(this.#key))
   }
 
   /** Writes the changed row, or splits the agenda if its timers no longer fit. */

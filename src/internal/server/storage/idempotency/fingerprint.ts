@@ -9,7 +9,7 @@
 import * as Schema from "effect/Schema"
 import { hash, randomUUID } from "node:crypto"
 import { equalsBytes } from "../../../../Tuple.ts"
-import { tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { decodedToCanonicalString, isCopyOfJson, toCanonicalString } from "../../../base/encoding/canonical.ts"
 import { omitDefaults } from "../../../base/encoding/omitDefaults.ts"

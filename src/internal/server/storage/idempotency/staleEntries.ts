@@ -12,6 +12,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { BatchSize } from "../../../base/runtime/batchSize.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -41,7 +42,7 @@ const readPage = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix: 
   const packedPrefix = Tuple.pack(prefix)
   return {
     entries: candidates.filter(({ key }) => key !== undefined && Ranges.inSubtree(Tuple.pack(key[2]), packedPrefix)),
-    next: stored.length < limit ? undefined : Bytes.keyAfter(stored.at(-1)!.key)
+    next: stored.length < limit ? undefined : keyAfter(stored.at(-1)!.key)
   }
 })
 

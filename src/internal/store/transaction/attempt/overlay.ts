@@ -13,8 +13,8 @@
  *    apply to it. It is encoded at most once.
  */
 import type { KeyRange, Mutation } from "../../../../Backend.ts"
-import { countBefore } from "../../../base/collections/binarySearch.ts"
-import { fromLatin1, lowerBound, toLatin1 } from "../../../base/encoding/bytes.ts"
+import { countBefore, lowerBound } from "../../../base/collections/binarySearch.ts"
+import { fromLatin1, toLatin1 } from "../../../base/encoding/bytes.ts"
 import { addBytes } from "../../../base/encoding/counters.ts"
 
 /** The latest mutation of a key, in the form in which it is committed. */

@@ -4,6 +4,7 @@
  */
 import type { KeyRange, KeyValue } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter, SingleKeyRange } from "../../../base/encoding/singleKey.ts"
 import type { RangeRead } from "../reads/reads.ts"
 import { addSize, keyRangeSize, keySize, type SizedAttempt } from "./sizeLimits.ts"
 
@@ -23,7 +24,7 @@ export class ReadConflicts {
   }
 
   addRange(range: KeyRange): void {
-    if (range instanceof Bytes.SingleKeyRange) return this.addKey(range.latin1, range.begin)
+    if (range instanceof SingleKeyRange) return this.addKey(range.latin1, range.begin)
     const begin = Bytes.toLatin1(range.begin)
     const end = Bytes.toLatin1(range.end)
     if (end === `${begin}\0`) return this.addKey(begin, range.begin)
@@ -38,7 +39,7 @@ export class ReadConflicts {
   addRead({ begin, end, limit, reverse }: RangeRead, rows: ReadonlyArray<KeyValue>): void {
     if (rows.length < limit) return this.addRange({ begin, end })
     const last = rows[rows.length - 1]!.key
-    this.addRange(reverse ? { begin: last, end } : { begin, end: Bytes.keyAfter(last) })
+    this.addRange(reverse ? { begin: last, end } : { begin, end: keyAfter(last) })
   }
 
   keepOnly(key: Uint8Array): void {
@@ -49,7 +50,7 @@ export class ReadConflicts {
 
   toRanges(): Array<KeyRange> {
     const ranges = this.#ranges === undefined ? [] : [...this.#ranges.values()]
-    this.#keys.forEach((key, keyString) => ranges.push(new Bytes.SingleKeyRange(key, keyString)))
+    this.#keys.forEach((key, keyString) => ranges.push(new SingleKeyRange(key, keyString)))
     return ranges
   }
 }

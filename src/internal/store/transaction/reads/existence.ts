@@ -19,6 +19,7 @@
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import type { Attempt } from "../attempt/attempt.ts"
 
 /** After the tenant's prefix, the library's keys begin with the element 1. A removal key has 2 in its place. */
@@ -41,7 +42,7 @@ export const readExistence = (tx: Attempt, key: Uint8Array): Effect.Effect<Uint8
     // The cache answers this read, which adds the conflict.
     if (value === undefined) return tx.get(key)
     const removalKey = removalKeyOf(tx, key)
-    tx.addReadConflict(Bytes.singleKeyRange(removalKey))
+    tx.addReadConflict(singleKeyRange(removalKey))
     foundRows(tx).set(Bytes.toLatin1(removalKey), Bytes.toLatin1(key))
     return Effect.succeed(value)
   })

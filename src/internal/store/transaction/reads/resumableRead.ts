@@ -15,7 +15,8 @@
  */
 import * as Effect from "effect/Effect"
 import type { KeyRange, KeyValue } from "../../../../Backend.ts"
-import { keyAfter, toLatin1 } from "../../../base/encoding/bytes.ts"
+import { toLatin1 } from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import type { Attempt } from "../attempt/attempt.ts"
 
 const PAGE_BYTES = 1_000_000

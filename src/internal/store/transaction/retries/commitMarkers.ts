@@ -41,6 +41,7 @@ import { writeConflictsOf } from "../../../backend/shared/directory.ts"
 import { isRemovedError } from "../../../backend/shared/errors.ts"
 import { retryIdempotent } from "../../../backend/shared/retries.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
 import { getTestTime } from "../../../base/time/testTime.ts"
@@ -76,7 +77,7 @@ export class CommitMarker {
 
   /** Adds the marker's read conflict and write to an attempt, so that at most one attempt is applied. */
   write(tx: Attempt): void {
-    tx.addReadConflict(Bytes.singleKeyRange(this.key))
+    tx.addReadConflict(singleKeyRange(this.key))
     if (!tx.isIdempotent || this.hasUnknownCommit) tx.set(this.key, tx.attemptId)
     this.onUnknownResult.push(...tx.onUnknownResult)
     // A retry reads the marker, so it belongs to the reads that are prefetched for that retry.
@@ -85,7 +86,7 @@ export class CommitMarker {
 
   /** Returns a commit request that writes only the marker, so that no earlier attempt can be applied after it. */
   fence(attemptId: Uint8Array): CommitRequest {
-    const conflicts = [Bytes.singleKeyRange(this.key)]
+    const conflicts = [singleKeyRange(this.key)]
     const mutations = [{ op: "set" as const, key: this.key, value: attemptId }]
     return { mutations, readConflicts: conflicts, writeConflicts: conflicts, watches: [] }
   }
@@ -207,7 +208,7 @@ export class CommitMarkerPool {
       ] as const
       const onWritten = () => this.#heartbeat.onWritten(now, epoch)
       // The read conflict rejects a delayed duplicate, which would overwrite the marker while it is in use.
-      const created = commitWithRetries(store, clock, rows, [Bytes.singleKeyRange(marker.key)], onWritten)
+      const created = commitWithRetries(store, clock, rows, [singleKeyRange(marker.key)], onWritten)
       return Effect.flatMap(created, () => {
         marker.writtenMillis = now
         marker.epoch = epoch

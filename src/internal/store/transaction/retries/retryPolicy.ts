@@ -28,6 +28,7 @@ import {
   sleepBeforeRetry
 } from "../../../backend/shared/retries.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { hashString } from "../../../base/encoding/hashString.ts"
 import type { Reservation } from "../contention/reservation.ts"
 import { NOT_GRANTED } from "../contention/sharedCommit.ts"
 import { isConflict, isFormatMismatch, SPLIT_ADVICE } from "../failures.ts"
@@ -158,6 +159,6 @@ const attemptMillis = <A, E>({ clock, startedMillis }: TransactionState<A, E>): 
 
 /** Returns a number from 0 to 1 that is different for each attempt. */
 const attemptRandom = <A, E>({ attemptId }: TransactionState<A, E>): number => {
-  const hash = Bytes.hash(Bytes.toLatin1(attemptId)) >>> 0
+  const hash = hashString(Bytes.toLatin1(attemptId)) >>> 0
   return (hash % 1_000) / 1_000
 }

@@ -7,7 +7,7 @@ import * as Clock from "effect/Clock"
 import type * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../../BackendError.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { writeUint16 } from "../../../base/encoding/fixedWidth.ts"
 import { readSequenceNumber, writeSequenceId } from "../../../base/encoding/sequenceId.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { CurrentWorkClass, isNewRequest, type WorkClass } from "../../../base/scheduling/workClass.ts"
@@ -94,7 +94,7 @@ export const nextTransactionNumber = ({ processId }: Keyspace["backend"]): numbe
 export const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempts: number): Uint8Array => {
   const id = new Uint8Array(TRANSACTION_ID_BYTES + 2)
   writeSequenceId(id, processId, transactionNumber)
-  Bytes.writeUint16(id, TRANSACTION_ID_BYTES, attempts)
+  writeUint16(id, TRANSACTION_ID_BYTES, attempts)
   return id
 }
 

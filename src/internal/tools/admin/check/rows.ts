@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { sameValue } from "../../../backend/shared/values.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 
@@ -47,7 +47,7 @@ const readPages = Effect.fnUntraced(function*(
     if (page.length < limit) return { hasSkipped }
     bytes += sizeOfRows(page)
     if (!acceptsMore || bytes > MAX_BYTES) return undefined
-    cursor = Bytes.keyAfter(page.at(-1)!.key)
+    cursor = keyAfter(page.at(-1)!.key)
     if (skippable && Tuple.compareBytes(skippable.begin, cursor) < 0 && Tuple.compareBytes(cursor, skippable.end) < 0) {
       cursor = skippable.end
       hasSkipped = true

@@ -9,8 +9,8 @@
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackLeading } from "../../../base/encoding/tuple/reader.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -102,7 +102,7 @@ export const checkTables = Effect.fnUntraced(function*(
   const limit = tx.pageSize(maxRows)
   const library = Table.Library.prefix(tx.prefix, [])
   const stored = yield* tx.getRange(from ?? library, Ranges.endOf(library), { limit, snapshot: true })
-  let next = stored.length < limit ? undefined : Bytes.keyAfter(stored.at(-1)!.key)
+  let next = stored.length < limit ? undefined : keyAfter(stored.at(-1)!.key)
   // The rules run concurrently, so each row has a list of its own, which keeps the findings in key order.
   const findings: Array<Array<Finding>> = []
   const reporter = (key: Uint8Array) => {

@@ -13,6 +13,7 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { readLevels } from "../../../jobs/claim/queueCursor.ts"
@@ -134,7 +135,7 @@ export const readQueues = Effect.fnUntraced(function*(jobScope: JobScope, cursor
   const queues = sorted.filter(({ concurrencyKey, end }, index) =>
     Tuple.compareBytes(index === 0 ? packKey(concurrencyKey) : end, horizon) <= 0
   )
-  return { queues, cursor: Bytes.toHex(queues.at(-1)?.end ?? Bytes.keyAfter(horizon)) }
+  return { queues, cursor: Bytes.toHex(queues.at(-1)?.end ?? keyAfter(horizon)) }
 })
 
 /** Counts the jobs of a queue that are due, and the others. */

@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import { similarNames } from "../../../base/diagnostics/closestNames.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackLeading } from "../../../base/encoding/tuple/reader.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -66,7 +66,7 @@ const scanNames = Effect.fnUntraced(function*(
       bytes += key.length + value.length
       const name = unpackLeading(key, prefix.length, 1)?.elements[0]
       if (name !== undefined) names.add(printElement(name))
-      const visited = name === undefined ? Bytes.singleKeyRange(key) : Ranges.subtree(Tuple.pack([name], prefix))
+      const visited = name === undefined ? singleKeyRange(key) : Ranges.subtree(Tuple.pack([name], prefix))
       if (reverse) end = visited.begin
       else begin = visited.end
     }

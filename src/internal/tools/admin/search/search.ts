@@ -11,7 +11,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tenant from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -99,7 +99,7 @@ const readMatches = Effect.fnUntraced(
       const [element, next] = unpackOrEmpty(row.key, parent)
       const match = element === undefined ? undefined : toMatch(element, next)
       if (match !== undefined) found.push({ match, element: element!, isExact: Ranges.inSubtree(row.key, exact) })
-      position = element === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([element], parent))
+      position = element === undefined ? keyAfter(row.key) : Ranges.endOf(Tuple.pack([element], parent))
     }
     return found
   }

@@ -9,7 +9,7 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -105,7 +105,7 @@ export const findByElement = Effect.fnUntraced(
     }
 
     const continueAfter = (range: TuidRange, keys: ReadonlyArray<Uint8Array>) => {
-      const rest = { ...range, begin: Bytes.keyAfter(keys.at(-1)!) }
+      const rest = { ...range, begin: keyAfter(keys.at(-1)!) }
       const group = findGroup(range, keys, ids)
       if (group === undefined) pending.push(rest)
       else if (Tuple.compareBytes(group.end, range.end) >= 0) postponed.push(rest)

@@ -12,6 +12,7 @@
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -92,7 +93,7 @@ const nextDefinition = Effect.fnUntraced(function*(tx: Attempt, { begin, end }: 
   const [name] = unpackOrEmpty(key, root)
   return typeof name === "string"
     ? { name, next: Ranges.endOf(Tuple.pack([name], root)) }
-    : { name: undefined, next: Bytes.keyAfter(key) }
+    : { name: undefined, next: keyAfter(key) }
 })
 
 /** Reads the first tuids of an index, from a range of positions in one definition. */

@@ -16,9 +16,9 @@ import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -178,7 +178,7 @@ const readPage = Effect.fnUntraced(function*(
     const [found] = (yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: 1 })).items
     if (found === undefined) return { items, cursor: undefined }
     if (found.key === undefined) {
-      from = Bytes.keyAfter(found.rawKey)
+      from = keyAfter(found.rawKey)
       continue
     }
     const projections = Projections.in(tx.prefix, found.key)

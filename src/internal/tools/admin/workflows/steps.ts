@@ -13,8 +13,8 @@ import * as Tuple from "../../../../Tuple.ts"
 import { formatHeader } from "../../../base/diagnostics/formatError.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { BACKOFF_PREFIX, SLEEP_PREFIX } from "../../../base/platform/effectInternals.ts"
 import { ANY, child, type Mask, UNKNOWN } from "../../../base/redaction/mask.ts"
@@ -275,7 +275,7 @@ export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: numb
     const last = values.at(-1)!.keys.at(-1)!
     // The tables of a later release are skipped, so that their rows do not fill the page.
     begin = values.at(-1) === entries.at(-1)
-      ? Bytes.keyAfter(last)
+      ? keyAfter(last)
       : PATH_KINDS.toSorted().map((kind) => Tuple.pack([kind], prefix)).find((key) =>
         Tuple.compareBytes(key, last) > 0
       )!

@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { DURABLE_QUEUE_PREFIX } from "../../../base/platform/effectInternals.ts"
@@ -162,7 +162,7 @@ class Walk {
   #read(prefix: Uint8Array): Effect.Effect<ReadonlyArray<Chunks.ChunkedValue>> {
     return Effect.gen({ self: this }, function*() {
       const rows = []
-      for (let from = prefix;; from = Bytes.keyAfter(rows.at(-1)!.key)) {
+      for (let from = prefix;; from = keyAfter(rows.at(-1)!.key)) {
         if (this.#bytes > MAX_BYTES) {
           this.isTruncated = true
           return Chunks.assemble(rows, "partial")

@@ -30,6 +30,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { retryIdempotent } from "../../../backend/shared/retries.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { AuditRecord, AuditRecords, LAST_ROWS, numberAfter } from "../../../store/monitoring/auditRows.ts"
 import { Probe } from "../../../store/processes/processTables.ts"
 import { INSTANCE_ID_BYTES } from "../../../store/table/limits.ts"
@@ -111,7 +112,7 @@ const commit = (
   mutations: ReadonlyArray<Mutation>,
   conflict: Uint8Array
 ): Effect.Effect<void, BackendError> => {
-  const request = new AttemptCommitRequest(mutations, [Bytes.singleKeyRange(conflict)], [])
+  const request = new AttemptCommitRequest(mutations, [singleKeyRange(conflict)], [])
   return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
 }
 

@@ -15,6 +15,7 @@ import * as Tuple from "../../../../Tuple.ts"
 import { confirmReads } from "../../../backend/shared/confirmReads.ts"
 import { splitIntoBatches } from "../../../base/encoding/batches.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { cappedBackoff } from "../../../base/runtime/backgroundLoop.ts"
 import { copyKey, processesPrefix } from "../../../store/tenant/layout.ts"
@@ -54,8 +55,8 @@ export const contentRanges = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   const checkpoint = copyKey(prefix)
   const processes = processesPrefix(prefix)
   return [
-    { begin: Bytes.keyAfter(prefix), end: checkpoint },
-    { begin: Bytes.keyAfter(checkpoint), end: processes },
+    { begin: keyAfter(prefix), end: checkpoint },
+    { begin: keyAfter(checkpoint), end: processes },
     // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
     { begin: Ranges.endOf(processes), end: Ranges.endOfRawPrefix(prefix) }
   ]
@@ -81,7 +82,7 @@ export const forEachBatch = <E>(
 ): Effect.Effect<void, E | BackendError> =>
   Effect.gen(function*() {
     let limit = FIRST_BATCH_ROWS
-    const [start, stop] = [after, upTo].map((key) => key && Bytes.keyAfter(Bytes.concat(prefix, key)))
+    const [start, stop] = [after, upTo].map((key) => key && keyAfter(Bytes.concat(prefix, key)))
     for (const range of contentRanges(prefix)) {
       const end = stop !== undefined && Tuple.compareBytes(stop, range.end) < 0 ? stop : range.end
       let begin = start !== undefined && Tuple.compareBytes(start, range.begin) > 0 ? start : range.begin
@@ -100,7 +101,7 @@ export const forEachBatch = <E>(
         if (rows === undefined) break
         yield* use(rows.map((row) => ({ key: row.key.subarray(prefix.length), value: row.value })))
         if (rows.length === fetched.length && fetched.length < requested) break
-        begin = Bytes.keyAfter(rows[rows.length - 1]!.key)
+        begin = keyAfter(rows[rows.length - 1]!.key)
         const rowsPerBatch = Math.floor(BATCH_BYTES / (totalBytes(fetched) / fetched.length))
         limit = Math.max(1, Math.min(MAX_BATCH_ROWS, requested * 4, rowsPerBatch))
       }

@@ -6,7 +6,7 @@
  * page polls it. The keys of the cipher and of the HMAC are derived with HKDF.
  */
 import { createCipheriv, createDecipheriv, createHmac, hkdfSync, randomBytes } from "node:crypto"
-import { tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
 
 const CIPHER = "aes-256-gcm"
 const KEY_BYTES = 32

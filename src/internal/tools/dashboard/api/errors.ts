@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../../BackendError.ts"
-import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
 import { RequestError } from "./authorization.ts"

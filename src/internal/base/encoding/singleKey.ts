@@ -1,0 +1,27 @@
+/** The range that contains only one key, as a read or a write of that key needs for its conflicts. */
+import type { KeyRange } from "../../../Tuple.ts"
+import { toLatin1 } from "./bytes.ts"
+
+/** Returns the smallest key that is greater than `key`. */
+export const keyAfter = (key: Uint8Array): Uint8Array => {
+  const out = new Uint8Array(key.length + 1)
+  out.set(key)
+  return out
+}
+
+/** A range that contains exactly one key. `end` is computed on demand, because most callers only need `latin1`. */
+export class SingleKeyRange implements KeyRange {
+  readonly begin: Uint8Array
+  readonly latin1: string
+
+  constructor(key: Uint8Array, latin1: string) {
+    this.begin = key
+    this.latin1 = latin1
+  }
+
+  get end(): Uint8Array {
+    return keyAfter(this.begin)
+  }
+}
+
+export const singleKeyRange = (key: Uint8Array): SingleKeyRange => new SingleKeyRange(key, toLatin1(key))
