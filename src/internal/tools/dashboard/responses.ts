@@ -8,6 +8,7 @@ import * as Fiber from "effect/Fiber"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import * as Option from "effect/Option"
 import * as Stream from "effect/Stream"
+import * as Struct from "effect/Struct"
 import { hash } from "node:crypto"
 import { STREAM_HEADERS } from "../../adapters/proxy/server/transports.ts"
 import type { RequestError } from "./api/authorization.ts"
@@ -88,7 +89,7 @@ const PROGRESS_MILLIS = 500
 const MAX_SILENT_MILLIS = 5_000
 
 /**
- * Runs a mutation and responds with its message. A proxy closes a silent request, so a slow mutation sends its JSON
+ * Runs a mutation and responds with its result. A proxy closes a silent request, so a slow mutation sends its JSON
  * document line by line, with the latest progress on each. The status then follows in the document:
  *
  *     {"progress":[""
@@ -96,7 +97,7 @@ const MAX_SILENT_MILLIS = 5_000
  *     ],"status":200,"message":"Requeued 320 jobs."}
  */
 export const withProgress = Effect.fnUntraced(
-  function*(run: (show: (progress: string) => void) => Effect.Effect<Pick<RequestError, "message" | "status">>) {
+  function*(run: (show: (progress: string) => void) => Effect.Effect<{ readonly status: number }>) {
     let progress = ""
     const fiber = yield* Effect.forkScoped(run((text) => progress = text), { startImmediately: true })
     const poll = Effect.timeoutOption(Fiber.join(fiber), PROGRESS_MILLIS)
@@ -104,12 +105,12 @@ export const withProgress = Effect.fnUntraced(
       until: (result) => Option.isSome(result) || progress !== "",
       times: MAX_SILENT_MILLIS / PROGRESS_MILLIS - 1
     })
-    if (Option.isSome(early)) return json({ message: early.value.message }, early.value.status)
+    if (Option.isSome(early)) return json(Struct.omit(early.value, ["status"]), early.value.status)
     const lines = Stream.fromEffectRepeat(poll).pipe(
       Stream.takeUntil(Option.isSome),
       Stream.map(Option.match({
         onNone: () => `,${JSON.stringify(progress)}\n`,
-        onSome: ({ message, status }) => `],"status":${status},"message":${JSON.stringify(message)}}`
+        onSome: (result) => `],${JSON.stringify(result).slice(1)}`
       })),
       Stream.prepend([`{"progress":[""\n,${JSON.stringify(progress)}\n`]),
       Stream.encodeText

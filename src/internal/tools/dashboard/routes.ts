@@ -6,7 +6,6 @@
  * write by the name of its operation.
  */
 import * as Effect from "effect/Effect"
-import { identity } from "effect/Function"
 import type { HttpRouter } from "effect/http/HttpRouter"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import type * as HttpServerResponse from "effect/http/HttpServerResponse"
@@ -143,7 +142,10 @@ export const add = Effect.fnUntraced(
           return yield* parseMutation(body, yield* policy.identify(request), show)
         })
         const result = Effect.andThen(checkOrigin(policy, request, "POST"), authorized(request, mutation))
-        return handleErrors(Effect.map(result, (message) => ({ status: 200, message })), identity)
+        return handleErrors(
+          Effect.map(result, (reply) => ({ status: 200, ...reply })),
+          ({ message, status }) => ({ status, message })
+        )
       }))
     if (session === undefined) return
     yield* api("POST", "session", (request) => {

@@ -71,6 +71,12 @@ interface MutationFields<I, A, E, R> extends Common<I> {
   readonly confirm?: (input: I) => string | undefined | Effect.Effect<string, Failure, Transaction>
   /** What the operator should know first, which the CLI prints and the dashboard's dialog shows. It only reads. */
   readonly warn?: (input: I) => Effect.Effect<string | undefined, Failure, Transaction>
+  /**
+   * Reads the options that confine the mutation to what is stored now, such as the state of a job or the id of the last
+   * dead letter. The store can change while an operator reads the question, so a tool that asks adds them to the input.
+   * Their values are strings or numbers, which the dashboard's page sends back.
+   */
+  readonly pin?: (input: I) => Effect.Effect<Partial<I>, Failure, Transaction>
 }
 
 interface QueryFields<I, A, E, R> extends Common<I> {
@@ -226,6 +232,15 @@ export const execute = <I, A, E>(
   if (ownsTransactions) return run(input) as Effect.Effect<A, E, Tenant>
   return runTransaction(() => run(input) as Effect.Effect<A, E, Transaction>)
 }
+
+/** Returns the options of `pin` that the operator has not set. Read the warning and the question in the same transaction. */
+export const readPinned = (
+  { pin }: Mutation,
+  input: any
+): Effect.Effect<Readonly<Record<string, unknown>>, Failure, Transaction> =>
+  pin === undefined
+    ? Effect.succeed({})
+    : Effect.map(pin(input), Record.filter((value, name) => value !== undefined && input[name] === undefined))
 
 /** Returns what a tool tells the operator after a mutation. That has succeeded, even if its `remark` cannot be read. */
 export const reportOf = (

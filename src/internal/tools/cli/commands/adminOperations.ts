@@ -120,29 +120,30 @@ const printList = Effect.fnUntraced(
 
 const ROLLBACK = Symbol.for("effect-dgen/cli/rollback")
 
-/** Asks the question of a mutation. A missing target fails first, because the mutation is tried and rolled back. */
-const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: unknown) {
-  const question = mutation.confirm?.(input)
-  if (question === undefined) return
-  if (mutation.ownsTransactions !== true) {
-    const change = () => mutation.run(input) as Effect.Effect<unknown, Operation.Failure, Transaction>
-    const trial = runTransaction(() => Effect.andThen(change(), Effect.fail(ROLLBACK)))
-    yield* Effect.catch(trial, (error) => error === ROLLBACK ? Effect.void : Effect.fail(error as Operation.Failure))
-  }
-  yield* confirm(typeof question === "string" ? question : yield* Tenant.transact(question))
+/** Tries a mutation and rolls it back, so that a missing target fails before the question. */
+const tryMutation = (mutation: Operation.Mutation, input: unknown) => {
+  const change = () => mutation.run(input) as Effect.Effect<unknown, Operation.Failure, Transaction>
+  const trial = runTransaction(() => Effect.andThen(change(), Effect.fail(ROLLBACK)))
+  return Effect.catch(trial, (error) => error === ROLLBACK ? Effect.void : Effect.fail(error as Operation.Failure))
+}
+
+/** Prints the warning of a mutation and asks its question. Returns the input for what the operator has confirmed. */
+const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, given: object, { yes }: Flags) {
+  const canDecline = !yes && (yield* CurrentOutput).input !== undefined
+  const { input, question, warning } = yield* Tenant.transact(Effect.gen(function*() {
+    const input = { ...given, ...canDecline && (yield* Operation.readPinned(mutation, given)) }
+    const warning = mutation.warn && (yield* mutation.warn(input))
+    const question = yes ? undefined : mutation.confirm?.(input)
+    return { input, warning, question: Effect.isEffect(question) ? yield* question : question }
+  }))
+  if (question !== undefined && mutation.ownsTransactions !== true) yield* tryMutation(mutation, input)
+  if (warning !== undefined) yield* writeNote(warning)
+  if (question !== undefined || (warning !== undefined && canDecline)) yield* confirm(question ?? "Continue?")
+  return input
 })
 
-/** Prints the warning of a mutation. In a terminal, the operator can then decline. */
-const warnFirst = Effect.fnUntraced(function*({ warn }: Operation.Mutation, input: unknown, { yes }: Flags) {
-  const warning = warn && (yield* Tenant.transact(warn(input)))
-  if (warning === undefined) return
-  yield* writeNote(warning)
-  if (!yes && (yield* CurrentOutput).input !== undefined) yield* confirm("Continue?")
-})
-
-export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: any, flags: Flags) {
-  yield* warnFirst(mutation, input, flags)
-  if (!flags.yes) yield* askFirst(mutation, input)
+export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mutation, given: any, flags: Flags) {
+  const input = (mutation.confirm ?? mutation.warn) === undefined ? given : yield* askFirst(mutation, given, flags)
   const result = yield* withProgress((bar) => runMutation(mutation, input, localOperator("cli"), bar.show))
   const message = yield* Operation.reportOf(mutation, result, input)
   yield* flags.json ? writeJson({ result: result ?? null, message }) : writeLine(message)

@@ -83,6 +83,18 @@ export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutat
 const NO_USER_WARNING = "the audit trail has no user for a change through the dashboard. " +
   "Give Dashboard.layer an identify function that returns the name of each authorized user"
 
+/** The response to a mutation. */
+export interface MutationReply {
+  readonly message: string
+  /** With `warn: true`, the options that confine the mutation to what `message` describes. */
+  readonly pinned?: Readonly<Record<string, unknown>>
+}
+
+const readWarning = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: any) {
+  const pinned = yield* Operation.readPinned(mutation, input)
+  return { message: (mutation.warn && (yield* mutation.warn({ ...input, ...pinned }))) ?? "", pinned }
+})
+
 /**
  * Parses the body of a mutation. The plan's result is a confirmation for the user, and `show` receives its progress. With
  * `warn: true`, the plan needs the same permission, but changes nothing and returns the mutation's warning.
@@ -91,14 +103,13 @@ export const parseMutation = (
   body: unknown,
   operator: Operator,
   show: (progress: string) => void
-): Effect.Effect<Plan<string>, RequestError> => {
+): Effect.Effect<Plan<MutationReply>, RequestError> => {
   const { operation: requested, ...fields } = Predicate.isObject(body) ? body : {} as Record<string, unknown>
   const operation = OFFERED.find(({ name }) => name === requested)
   if (operation?.kind !== "mutation") return Effect.fail(badRequest("The body is not a valid operation."))
-  const { warn } = operation
-  if (warn !== undefined && fields["warn"] === true) {
-    const readWarning = (input: unknown) => Effect.map(runTransaction(() => warn(input)), (text) => text ?? "")
-    return toPlan(operation, Record.remove(fields, "warn"), readWarning)
+  if ((operation.warn ?? operation.pin) !== undefined && fields["warn"] === true) {
+    const read = (input: unknown) => runTransaction(() => readWarning(operation, input))
+    return toPlan(operation, Record.remove(fields, "warn"), read)
   }
   return toPlan(
     operation,
@@ -109,7 +120,7 @@ export const parseMutation = (
       // A closed request must not leave a change of several transactions half done.
       const canEndHalfway = operation.ownsTransactions === true && input.dryRun !== true
       const output = yield* canEndHalfway ? context.outlastRequest(run) : run
-      return yield* Operation.reportOf(operation, output, input)
+      return { message: yield* Operation.reportOf(operation, output, input) }
     }),
     // Denials are recorded only for signed-in users, so that an anonymous requester cannot put load on the store.
     (input) => operator.user === undefined ? undefined : recordDenial(operation, input, operator)

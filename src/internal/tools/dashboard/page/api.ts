@@ -1,6 +1,7 @@
 // The HTTP client of the dashboard's browser application. Queries are polled while the tab is visible, so that views
 // stay current. Mutations carry a custom header that an HTML form cannot send, which prevents CSRF.
 import { useEffect, useState } from "preact/hooks"
+import type { MutationReply } from "../api/operations.ts"
 import type { Responses } from "../api/types.ts"
 import { credentials } from "./session.ts"
 
@@ -104,7 +105,7 @@ const post = (body: object) => ({
 /** Sends a mutation, and passes the progress of a slow one to `show`. `responses.ts` of the server has the format. */
 export const mutate = (body: object, show?: (progress: string) => void, signal: AbortSignal | null = null) => {
   const init = { ...post(body), signal }
-  return request<{ readonly message: string }>("mutate", init, MUTATION_TIMEOUT_MILLIS, (line) => {
+  return request<MutationReply>("mutate", init, MUTATION_TIMEOUT_MILLIS, (line) => {
     if (line.startsWith(",\"")) show?.(JSON.parse(line.slice(1)))
   })
 }

@@ -1,33 +1,9 @@
 // The dashboard's buttons that cancel, requeue or remove one job, or the durable action that it runs. A requeue sends the state
 // that the operator has seen, so it is refused if the job has started or finished in the meantime.
-import { useEffect, useState } from "preact/hooks"
 import type { JobState } from "../../../../../Jobs.ts"
-import type { MutationBody, OnlyFieldsOf } from "../../api/types.ts"
-import { mutate } from "../api.ts"
 import { isLibraryType, type JobRef } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
-
-const Warning = ({ body, onShown }: { readonly body: MutationBody; readonly onShown: () => void }) => {
-  const [text, setText] = useState("Finding what would be requeued …")
-  useEffect(() => {
-    // A failure is shown in place of the warning, and the operator still decides.
-    void mutate({ ...body, warn: true }).catch((error: Error) => error).then(({ message }) => {
-      setText(message)
-      onShown()
-    })
-  }, [])
-  return (
-    <p role="status" aria-label="Warning">
-      <strong>{text}</strong>
-    </p>
-  )
-}
-
-/** The properties of a button whose dialog cannot be confirmed before it says how many jobs it requeues, and their age. */
-export const withWarning = <const Body extends MutationBody>(body: OnlyFieldsOf<Body["operation"], Body>) => ({
-  body,
-  form: (set: (fields: {}) => void) => <Warning body={body} onShown={() => set({})} />
-})
+import { withWarning } from "../warning.tsx"
 
 export const JobButtons = ({ isCancelled, job: { id, type }, large = false, name, noun, state }: {
   readonly job: JobRef

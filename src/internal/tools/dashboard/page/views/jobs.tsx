@@ -9,7 +9,8 @@ import { actionDefinition, jobTypeName, jobUrl, ServerLink, toJobRef } from "../
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
-import { JobButtons, withWarning } from "./jobButtons.tsx"
+import { withWarning } from "../warning.tsx"
+import { JobButtons } from "./jobButtons.tsx"
 import { type JobTypeRow, JobTypes, StateBadge, STATES } from "./jobTypes.tsx"
 
 export const Jobs = ({ route: { params } }: ViewProps) => {

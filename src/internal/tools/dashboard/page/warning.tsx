@@ -1,0 +1,26 @@
+// The part of a dialog that says what a mutation would change, such as a number of jobs. The store can change while the
+// dialog is open, so the server also returns options that confine the mutation to those objects, and the dialog sends them.
+import { useEffect, useState } from "preact/hooks"
+import type { MutationBody, OnlyFieldsOf } from "../api/types.ts"
+import { mutate } from "./api.ts"
+
+const Warning = ({ body, set }: { readonly body: MutationBody; readonly set: (fields: {}) => void }) => {
+  const [text, setText] = useState("Finding what would change …")
+  useEffect(() => {
+    mutate({ ...body, warn: true }).then(({ message, pinned = {} }) => {
+      setText(message)
+      set(pinned)
+    }, ({ message }: Error) => setText(message))
+  }, [])
+  return (
+    <p role="status" aria-label="Warning">
+      <strong>{text}</strong>
+    </p>
+  )
+}
+
+/** The properties of a button whose dialog cannot be confirmed before it shows the mutation's warning. */
+export const withWarning = <const Body extends MutationBody>(body: OnlyFieldsOf<Body["operation"], Body>) => ({
+  body,
+  form: (set: (fields: {}) => void) => <Warning body={body} set={set} />
+})
