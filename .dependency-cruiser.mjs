@@ -27,10 +27,22 @@ const ANY_DEPENDENTS = { numberOfDependentsLessThan: 100 }
 
 const SERVER = "^src/internal/server"
 
-/** The layers whose folders have an order too, each with its folders, lowest first. */
+/** The parts of src/internal whose folders have an order too, each with its folders, lowest first. */
 const FOLDERS = {
   jobs: ["definition", "storage", "maintenance", "claim", "subscriptions", "operations", "schedules", "worker"],
   server: ["definition", "state", "storage", "features", "core", "extensions", "hosting", "api"],
+  "server/core": [
+    "instance",
+    "replies",
+    "handlers",
+    "actions",
+    "deadLetters",
+    "pipeline",
+    "locks",
+    "client",
+    "consumer",
+    "direct"
+  ],
   workflows: [
     "definition",
     "replay",
@@ -46,21 +58,22 @@ const FOLDERS = {
   ]
 }
 
-const folderRules = Object.entries(FOLDERS).flatMap(([layer, folders]) => {
-  const root = `^src/internal/${layer}`
+const folderRules = Object.entries(FOLDERS).flatMap(([parent, folders]) => {
+  const root = `^src/internal/${parent}`
+  const prefix = parent.replace("/", "-")
   return [
     ...folders.slice(0, -1).map((folder, index) => {
       const higher = folders.slice(index + 1)
       return {
-        name: `${layer}-${folder}-imports-downward`,
-        comment: `${layer}/${folder} may not import from ${higher.join(", ")}. Move the shared code down.`,
+        name: `${prefix}-${folder}-imports-downward`,
+        comment: `${parent}/${folder} may not import from ${higher.join(", ")}. Move the shared code down.`,
         from: { path: `${root}/${folder}/` },
         to: { path: `${root}/(${higher.join("|")})/` }
       }
     }),
     {
-      name: `every-${layer}-module-has-a-folder`,
-      comment: `Move the file into one of these folders of ${layer}: ${folders.join(", ")}.`,
+      name: `every-${prefix}-module-has-a-folder`,
+      comment: `Move the file into one of these folders of ${parent}: ${folders.join(", ")}.`,
       from: {},
       module: { path: `${root}/`, pathNot: `${root}/(${folders.join("|")})/`, ...ANY_DEPENDENTS }
     }

@@ -30,7 +30,7 @@ const servers = (operation: Settings["operation"], { callers = 1, processes = 2 
 /** Four hosts have 16 callers each. */
 const guests = (title: string, tag: FleetSettings["tag"]): FastPath => ({
   title,
-  patch: { file: "server/core/client/route.ts", replacements: { "?.locks === false": "?.locks === null" } },
+  patch: { file: "server/api/route.ts", replacements: { "?.locks === false": "?.locks === null" } },
   load: { module: import.meta.resolve("./fleet.ts"), tag, callers: 16, processes: 4 },
   warmUpSeconds: 14
 })

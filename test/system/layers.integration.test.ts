@@ -35,12 +35,12 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
   ],
   [
     "internal/server/features/events/a.ts",
-    `import type { A } from "../../core/a.ts"`,
+    `import type { A } from "../../core/instance/a.ts"`,
     "server-features-imports-downward"
   ],
   [
-    "internal/server/core/a.ts",
-    `import type { A } from "../extensions/admission/a.ts"`,
+    "internal/server/core/instance/a.ts",
+    `import type { A } from "../../extensions/admission/a.ts"`,
     "server-core-imports-downward"
   ],
   [
@@ -59,8 +59,8 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
   ["internal/server/extensions/changes/a.ts", `import "../admission/a.ts"`, "server-extensions-are-independent"],
   ["internal/server/core/pipeline/history.ts", `import "../../features/events/a.ts"`],
   [
-    "internal/server/core/b.ts",
-    `import type { A } from "../features/indexes/writer.ts"`,
+    "internal/server/core/consumer/a.ts",
+    `import type { A } from "../../features/indexes/writer.ts"`,
     "server-core-uses-features-in-few-files"
   ],
   [
@@ -69,6 +69,13 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
     "server-core-uses-features-in-few-files",
     "server-core-uses-features-in-few-files"
   ],
+  [
+    "internal/server/core/locks/a.ts",
+    `import type { A } from "../consumer/a.ts"`,
+    "server-core-locks-imports-downward"
+  ],
+  ["internal/server/core/direct/a.ts", `import "../consumer/a.ts"`],
+  ["internal/server/core/other/a.ts", "", "every-server-core-module-has-a-folder"],
   ["internal/server/a.ts", "", "every-server-module-has-a-folder"],
   ["internal/server/ninth/a.ts", "", "every-server-module-has-a-folder"],
   ["internal/jobs/storage/a.ts", `import type { A } from "../worker/a.ts"`, "jobs-storage-imports-downward"],

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
-import { markWaiting } from "../../../src/internal/server/core/client/replyDelivery.ts"
+import { markWaiting } from "../../../src/internal/server/core/replies/replyDelivery.ts"
 import { recordLoadFailure } from "../../../src/internal/server/storage/loadFailure.ts"
 import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"

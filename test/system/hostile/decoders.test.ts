@@ -6,7 +6,7 @@ import type { SeededRandom } from "../../../src/internal/backend/memory/simulati
 import { packValue, unpackValue } from "../../../src/internal/base/encoding/codec.ts"
 import { packStampedTuple } from "../../../src/internal/base/encoding/tuple/writer.ts"
 import * as Envelopes from "../../../src/internal/queue/envelope.ts"
-import * as Replies from "../../../src/internal/server/core/client/replyCodec.ts"
+import * as Replies from "../../../src/internal/server/core/replies/replyCodec.ts"
 import type { Definition, Message } from "../../../src/internal/server/definition/model.ts"
 import { Agendas, EMPTY } from "../../../src/internal/server/storage/agenda/row.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"

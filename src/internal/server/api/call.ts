@@ -6,21 +6,20 @@
  * 1. `checkMessage` validates the tag and encodes the payload.
  * 2. If this process may start no work, for example because the tenant is paused, the call waits or fails in `passGate`.
  * 3. `withAdmission` delays or rejects the call if too many calls are in progress. A priority call skips this step.
- * 4. `sendCall` has the call handled in this process or enqueues it, and waits for the reply (`core/client/client.ts`).
+ * 4. `sendCall` has the call handled in this process or enqueues it, and waits for the reply (`api/route.ts`).
  *
  * Steps 2 and 3 only decide whether and when the call is sent.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { type HandleDispatcher, sendCall } from "../core/client/client.ts"
 import { checkMessage } from "../core/client/enqueue.ts"
 import type { Ticket } from "../core/client/pendingCall.ts"
-import type { CallOperation } from "../core/client/route.ts"
 import { inSendSpan } from "../core/client/sendSpan.ts"
 import type { CallMethod, SendTerms } from "../definition/model.ts"
 import { withAdmission } from "../extensions/admission/admission.ts"
 import { isHeldByGate, passGate } from "../extensions/admission/pausedCalls.ts"
 import type { ClientTarget } from "../storage/target.ts"
+import { type CallOperation, type HandleDispatcher, sendCall } from "./route.ts"
 
 /**
  * Creates `call` or `priorityCall`. A `handle` supplies its own server for inline calls, and ends the calls when it

@@ -21,7 +21,6 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
 import type { ServerRef } from "../../queue/readyIndex.ts"
-import type { CallDispatcher } from "../core/client/route.ts"
 import { shutDown } from "../core/consumer/shutdown.ts"
 import { sendOnRoute } from "../core/direct/localSend.ts"
 import { resetGauges } from "../core/instance/gauges.ts"
@@ -29,6 +28,7 @@ import { type HostServices, isEnded, make, type ServerInstance, stop } from "../
 import { StateCache } from "../core/instance/stateCache.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer } from "./activation.ts"
+import type { CallDispatcher } from "./dispatchers.ts"
 import { sendAsGuest } from "./guestCalls.ts"
 
 export type ServerId = Pick<ServerRef, "packed" | "tuid">

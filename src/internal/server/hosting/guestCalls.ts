@@ -8,7 +8,7 @@
  * 2. A guest does not retry a transaction. If it certainly did not commit, all waiting calls (`senders`) are enqueued
  *    as if they were new: nothing is logged, and `maxQueueLength` applies.
  * 3. Only the host runs locked handlers, and actions that are not durable. A call that may lock does not come here
- *    (`core/client/route.ts`). A handler that requests such an action aborts the transaction with `GuestCrash`. If it
+ *    (`api/route.ts`). A handler that requests such an action aborts the transaction with `GuestCrash`. If it
  *    keeps doing so, most later calls of that message are enqueued at once (`attemptBackoff.ts`).
  */
 import * as Clock from "effect/Clock"

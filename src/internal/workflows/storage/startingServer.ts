@@ -4,8 +4,8 @@
  */
 import * as Context from "effect/Context"
 import * as Tuple from "../../../Tuple.ts"
-import { CurrentExecution } from "../../server/core/client/reentrancy.ts"
 import { CurrentInvoker } from "../../server/core/handlers/purity.ts"
+import { CurrentExecution } from "../../server/core/instance/reentrancy.ts"
 import { CurrentRequester } from "../../server/features/outbox/worker.ts"
 
 export const packStarter = (definition: string, tuid: Tuple.Tuple): Uint8Array => Tuple.pack([definition, tuid])

@@ -21,9 +21,9 @@ import * as Fiber from "effect/Fiber"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { CurrentWork } from "../../../base/scheduling/workClass.ts"
 import { completesWithin } from "../../../base/time/clock.ts"
-import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import type { Limit } from "../instance/limit.ts"
+import { CurrentExecution, type ServerExecution, withExecution } from "../instance/reentrancy.ts"
 
 /** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 const INTERRUPT_TIMEOUT_MILLIS = 1_000

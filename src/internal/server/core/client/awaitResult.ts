@@ -15,7 +15,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { waitUntil } from "../../../store/watches/watchLoop.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
 import type { ClientTarget } from "../../storage/target.ts"
-import * as Replies from "./replyCodec.ts"
+import * as Replies from "../replies/replyCodec.ts"
 
 /** Waits until the record of an idempotency key is no longer open, and returns the encoded reply. */
 export const awaitResult = ({ keys, tenant }: ClientTarget, key: string): Effect.Effect<Uint8Array, BackendError> => {

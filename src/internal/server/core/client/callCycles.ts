@@ -27,8 +27,8 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import { type Address, formatTuid, ServerKeys, WaitingMarkers } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
-import type { ServerExecution } from "./reentrancy.ts"
-import { callOriginOf } from "./replyDelivery.ts"
+import type { ServerExecution } from "../instance/reentrancy.ts"
+import { callOriginOf } from "../replies/replyDelivery.ts"
 
 /** The delay of the first check. A call with a short timeout checks after a quarter of that timeout. */
 const FIRST_CHECK_MILLIS = 250

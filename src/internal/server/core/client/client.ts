@@ -1,9 +1,6 @@
 /**
- * Sends calls and casts to a server, which may run in any process. `api/client.ts` builds the public client on this.
- *
- * A cast is always enqueued. For a call, the queue costs two transactions, so a process that has the server's handlers
- * tries to handle the call itself, in one. A _dispatcher_ is a part of this process that has those handlers, such as a
- * host. If `chooseRoute` finds none, the call is enqueued, and the caller waits for the reply.
+ * What a client does without a server's handlers and without waiting for a reply: it finds the server's keys, sends casts
+ * and checks that the server exists. A cast is always enqueued, so the server may run in any process.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -20,38 +17,8 @@ import type { CastError } from "../../definition/types/api.ts"
 import { ServerKeys } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
 import { encodeTuid } from "../../storage/tuid.ts"
-import type { CancelSignal } from "./cancellation.ts"
 import { encodeCasts, enqueueCasts, getSendMetadata } from "./enqueue.ts"
-import { type OutgoingCall, runCall } from "./pendingCall.ts"
-import { deliverQueued } from "./queuedCall.ts"
-import { type CallDispatcher, type CallOperation, chooseRoute, getDispatchers } from "./route.ts"
 import { inSendSpan } from "./sendSpan.ts"
-
-/** The dispatcher of a handle, the object that starting a server returns. Its calls fail when `onStop` fires. */
-export interface HandleDispatcher extends CallDispatcher {
-  readonly onStop: CancelSignal<unknown>
-}
-
-/** Sends a validated call, and returns its decoded reply. `handle` is given if the call is made through a handle. */
-export const sendCall = (
-  target: ClientTarget,
-  operation: CallOperation,
-  call: OutgoingCall,
-  handle?: HandleDispatcher
-) => {
-  const { route, dispatcher } = chooseRoute(target, operation, call.checked, findDispatchers(target, handle))
-  // `send` continues in `core/direct/localSend.ts` if the server runs here, and otherwise in `hosting/guestCalls.ts`.
-  if (dispatcher !== undefined) return dispatcher.send(target.keys.ref, route, call)
-  return runCall(target, call, (pending) => deliverQueued(target, pending))
-}
-
-const findDispatchers = (
-  { definition, tenant }: ClientTarget,
-  handle?: HandleDispatcher
-): ReadonlyArray<CallDispatcher> => {
-  if (handle !== undefined) return [handle]
-  return definition.hosted ? getDispatchers(tenant, definition.name) : []
-}
 
 /** Validates casts and enqueues them in one transaction. */
 export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) => {

@@ -34,13 +34,13 @@ import { observeWrites } from "../../../store/transaction/storeWaits.ts"
 import { CallTimeout, QueueFull, ServerStopped } from "../../definition/errors/errors.ts"
 import { serverIdentity, type ServerKeys } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
+import { CurrentExecution } from "../instance/reentrancy.ts"
+import * as Replies from "../replies/replyCodec.ts"
 import { awaitResult } from "./awaitResult.ts"
 import { encodeOrigin, monitorCall } from "./callCycles.ts"
 import { type CancelSignal, eitherSignal, withCancellation } from "./cancellation.ts"
 import type { CheckedMessage } from "./enqueue.ts"
 import { findCrash } from "./recentCrashes.ts"
-import { CurrentExecution } from "./reentrancy.ts"
-import * as Replies from "./replyCodec.ts"
 
 /**
  * A call's place under the limits on calls in progress. Admission, which makes new calls wait in an overload, issues it

@@ -17,11 +17,11 @@ import { type InvalidPayload, type PayloadTooLarge, type WouldDeadlock } from ".
 import type { ClientTarget } from "../../storage/target.ts"
 import { withdrawAfterDeadline } from "../deadLetters/expiredMessages.ts"
 import { Occupancy } from "../instance/occupancy.ts"
+import { detectDeadlock } from "../instance/reentrancy.ts"
+import * as Replies from "../replies/replyCodec.ts"
+import { markWaiting } from "../replies/replyDelivery.ts"
 import { encodeMessage, getSendMetadata, makeCallPrecheck } from "./enqueue.ts"
 import { awaitOriginalReply, awaitReply, type PendingCall } from "./pendingCall.ts"
-import { detectDeadlock } from "./reentrancy.ts"
-import * as Replies from "./replyCodec.ts"
-import { markWaiting } from "./replyDelivery.ts"
 import { awaitDequeue, type Resent } from "./resent.ts"
 
 type Reply = Effect.Effect<

@@ -27,7 +27,7 @@ import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fin
 import { queuedKey } from "../../storage/idempotency/queuedKeys.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
 import type { ClientTarget, Recipient } from "../../storage/target.ts"
-import * as Replies from "./replyCodec.ts"
+import * as Replies from "../replies/replyCodec.ts"
 
 /** A message with its encoded payload. */
 export type Outgoing = Pick<Envelope, "key" | "payload" | "tag" | "expiresMillis">

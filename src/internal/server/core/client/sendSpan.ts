@@ -1,8 +1,6 @@
 /** The span in which a message is sent. The span of the message's handler is its child, in any process. */
 import type * as Effect from "effect/Effect"
-import * as Tracer from "effect/Tracer"
-import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
-import { linkedRoot, messagingOptions, parentOption, traced } from "../../../base/telemetry/tracing.ts"
+import { messagingOptions, traced } from "../../../base/telemetry/tracing.ts"
 import { type AddressedServer, formatSpanSubject, type PayloadSchemas, serverIdentity } from "../../storage/layout.ts"
 
 /** The operations whose messages never pass through the server's queue. */
@@ -21,11 +19,3 @@ export const inSendSpan = <A, E>(
     if (UNQUEUED.has(operation)) return { name, attributes }
     return { name, ...messagingOptions("send", attributes.server, undefined, attributes) }
   })
-
-/**
- * Returns the options that relate the span of a message's handling to its sender. A timer starts a new trace, because
- * one that repeats would otherwise extend the trace of its request for ever.
- */
-export const senderOptions = (
-  { timer, trace }: { readonly timer?: unknown; readonly trace?: TraceContext | undefined }
-) => timer === undefined ? parentOption(trace && Tracer.externalSpan(trace)) : linkedRoot(trace)

@@ -37,13 +37,13 @@ import { resetGauges } from "../instance/gauges.ts"
 import { isEnded, type ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { tryClearReadyMarker } from "../instance/readyMarker.ts"
 import { decodeHeaderOrUnreadable } from "../instance/record.ts"
-import { awaitOrBreakLock } from "../locks/lockExpiry.ts"
 import { applyMessages } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { tryAcquireLockPermit } from "../pipeline/hostLimits.ts"
 import type { Delivery } from "../pipeline/model.ts"
 import { keysToPrefetch, readHeaderAndQueue } from "./batchReads.ts"
 import { type BatchResult, type ConsumerState, CONTINUE, millisUntilNextTimer } from "./consumerState.ts"
+import { awaitOrBreakLock } from "./lockWait.ts"
 import { measureQueue, recordQueueHead, recordQueueWait, shouldMeasureQueue } from "./queueGauges.ts"
 import { checkTimers, isTimerForNextBatch, recordTimerCheck, shouldCheckTimers } from "./timerCheck.ts"
 import { type DecodedEnvelope, decodeItem, handleUndecodable, needsFieldHistory } from "./undecodable.ts"
@@ -122,7 +122,7 @@ const processItems = Effect.fnUntracedEager(function*(
   // A timer can fire after `tx.timeMillis` was fixed. Its handler must not see a time before the due time.
   if (isTimerForNextBatch(tx, clock, envelopeAt(0))) return CONTINUE
   // A message that may lock needs one of its host's `maxLocked` permits.
-  if (!tryAcquireLockPermit(tx, consumer, first.success)) return { _tag: "NoLockPermit" }
+  if (!tryAcquireLockPermit(tx, consumer.lockPermit, first.success)) return { _tag: "NoLockPermit" }
   recordQueueWait(server, tx, Result.getOrThrow(envelopeAt(0)))
 
   /** Returns the message at `index`, or `undefined` to end the batch before it. */
@@ -133,7 +133,7 @@ const processItems = Effect.fnUntracedEager(function*(
     // This function cannot wait for a read, so the next batch reads the history of the fields.
     if (index > 0 && fields === undefined && needsFieldHistory(server, tx, envelopeAt(index))) return undefined
     const input = index === 0 ? first : decodeItem(server, item, envelopeAt(index), fields)
-    if (Result.isFailure(input) || !tryAcquireLockPermit(tx, consumer, input.success)) return undefined
+    if (Result.isFailure(input) || !tryAcquireLockPermit(tx, consumer.lockPermit, input.success)) return undefined
     const { lockCount, payload, timer } = Result.getOrThrow(envelopeAt(index))
     return { input: input.success, data: payload, lockCount, timer, toEnvelope: () => item.message }
   }

@@ -23,8 +23,8 @@ import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { awaitDuringShutdown } from "../../../store/transaction/storeWaits.ts"
 import { type CancelSignal, withCancellation } from "../client/cancellation.ts"
-import { isInsideServer } from "../client/reentrancy.ts"
 import { type ServerInstance, stop, toStopError } from "../instance/instance.ts"
+import { isInsideServer } from "../instance/reentrancy.ts"
 
 /** Stops a handle and waits for its in-flight work for a limited time, unless the caller is part of that work. */
 export const shutDown = (server: ServerInstance, reason: string): Effect.Effect<void> =>

@@ -34,17 +34,19 @@ import {
 } from "../client/enqueue.ts"
 import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "../client/pendingCall.ts"
 import { deliverQueued, enqueueAndAwaitReply } from "../client/queuedCall.ts"
-import * as Replies from "../client/replyCodec.ts"
-import type { OwnerRoute } from "../client/route.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
 import { failWithStop, onServerEnd } from "../consumer/shutdown.ts"
 import { isEnded, type ServerInstance, stopKilled } from "../instance/instance.ts"
+import * as Replies from "../replies/replyCodec.ts"
 import type { DirectBatcher } from "./directBatch.ts"
 import type { DirectMessage, MessageProgress } from "./directResult.ts"
 import { inlineCallsOf } from "./inlineCalls.ts"
 import { outOfBandMessagesOf } from "./outOfBandMessages.ts"
 
-/** Sends a call in the way that `core/client/route.ts` has chosen for it, and returns its decoded reply. */
+/** The routes of a call to a server that runs in this process. */
+export type OwnerRoute = "queued" | "inline" | "priority"
+
+/** Sends a call in the way that `api/route.ts` has chosen for it, and returns its decoded reply. */
 export const sendOnRoute = (
   server: ServerInstance,
   route: OwnerRoute,

@@ -28,7 +28,7 @@ import { UndecodableEvent } from "../../definition/errors/eventErrors.ts"
 import { isTransactionError } from "../../definition/errors/transactionError.ts"
 import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../../definition/indexes.ts"
 import type { Message } from "../../definition/model.ts"
-import { InvalidReply, ReplyTooLarge } from "../client/replyCodec.ts"
+import { InvalidReply, ReplyTooLarge } from "../replies/replyCodec.ts"
 
 /** The errors for the unreadable states of servers that were called with `callTx`, or read with `stateTx`. */
 export const calleeStateErrors = sharedValue("calleeStateErrors", () => new WeakSet<object>())

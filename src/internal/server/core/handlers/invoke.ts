@@ -17,7 +17,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import type * as Tracer from "effect/Tracer"
+import * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
@@ -29,7 +29,7 @@ import { hasSecret } from "../../../base/redaction/deriveMask.ts"
 import { hideQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
 import { isResolved, suspendEager } from "../../../base/runtime/eager.ts"
 import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
-import { messagingOptions, traced } from "../../../base/telemetry/tracing.ts"
+import { linkedRoot, messagingOptions, parentOption, traced } from "../../../base/telemetry/tracing.ts"
 import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
 import type { Caller, Envelope } from "../../../queue/envelope.ts"
 import { INSTANCE_ID_BYTES } from "../../../store/table/limits.ts"
@@ -47,9 +47,8 @@ import type {
 import { isTerminate } from "../../definition/outcome.ts"
 import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
 import { describeMismatch } from "../../storage/payloadErrors.ts"
-import * as Replies from "../client/replyCodec.ts"
-import { senderOptions } from "../client/sendSpan.ts"
 import type { ServerInstance } from "../instance/instance.ts"
+import * as Replies from "../replies/replyCodec.ts"
 import { type Blockage, findBlockage, findErrorReply } from "./backpressure.ts"
 import type { HandlerInvoker } from "./purity.ts"
 import { checkWatchedParts, detectStateMutation, explainFrozenError } from "./stateChanges.ts"
@@ -435,3 +434,11 @@ export const encodeResultReply = (message: Message, result: HandlerResult): Uint
   if (result.outcome === "stop") return Replies.stopped(formatValue(result.stopReason))
   return result.reply === undefined ? undefined : Replies.encode(message, result.reply).bytes
 }
+
+/**
+ * Returns the options that relate the span of a message's handling to its sender. A timer starts a new trace, because
+ * one that repeats would otherwise extend the trace of its request for ever.
+ */
+export const senderOptions = (
+  { timer, trace }: { readonly timer?: unknown; readonly trace?: TraceContext | undefined }
+) => timer === undefined ? parentOption(trace && Tracer.externalSpan(trace)) : linkedRoot(trace)

@@ -17,9 +17,7 @@
 import * as Effect from "effect/Effect"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
-import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { suspendEager } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
@@ -40,7 +38,6 @@ import {
 } from "../../storage/state.ts"
 import { replicateWrites } from "../../storage/stateReplica.ts"
 import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
-import type { HandlerInvoker } from "../handlers/purity.ts"
 import { type ServerInstance, UnreadableState } from "./instance.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
 import { catalogKey, eventLogReads } from "./reads.ts"
@@ -131,44 +128,6 @@ const readAndCache = (
       onFailure: (error) => new UnreadableState(error, header.version)
     })
   )
-
-/** Loads the record, or runs `init` if the server has no header. */
-export const loadOrInit = (
-  server: ServerInstance,
-  tx: Attempt,
-  invoker: HandlerInvoker,
-  header: Header.ServerHeader | undefined
-): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
-  if (header !== undefined) return loadRecord(server, header)
-  if (tx.keyspace.backend.isSharded !== true) return runInit(server, tx, invoker)
-  // A read in the middle of the batch would start a look-ahead, an extra run of the handlers to find their reads.
-  const catalog = tx.prefetch(() => [catalogKey(server.keys)])
-  return Effect.flatMap(catalog, () => runInit(server, tx, invoker))
-}
-
-/** Runs `init` for a server that has no state, such as a hosted server on its first message. */
-const runInit = (
-  server: ServerInstance,
-  tx: Attempt,
-  invoker: HandlerInvoker
-): Effect.Effect<LoadedRecord, never> => {
-  const { writeCount } = tx
-  // A new server has no state rows, which counts against prefetching them for the next server of its definition.
-  stateRowsHint.record(tx, server.definition, "unneeded")
-  const init = invoker.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))
-  return Effect.map(Effect.orDie(init), ({ state }) => {
-    const header = Header.initialHeader(server.definition)
-    // Handlers must see the state as it would be read back from the store. `preview` computes that without writing.
-    const normalized = server.codec.preview(server.keys.state, undefined, state)
-    const hasInitWrites = tx.writeCount > writeCount
-    return {
-      header,
-      state: normalized === undefined ? tryOr(() => freezeDeep(state), state) : normalized.value,
-      stored: undefined,
-      hasInitWrites
-    }
-  })
-}
 
 // --- Saving ---
 

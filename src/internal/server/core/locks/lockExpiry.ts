@@ -17,43 +17,14 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { sharedValue } from "../../../base/platform/acrossCopies.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
-import { ChangeTimer, monotonicTimeMillis } from "../../../base/time/clock.ts"
-import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { type ChangeTimer, monotonicTimeMillis } from "../../../base/time/clock.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
-import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
-import { holdsLock, type ServerHeader, type ServerLock, tryDecode } from "../../storage/header.ts"
-import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "../consumer/consumerState.ts"
+import { holdsLock, type ServerLock, tryDecode } from "../../storage/header.ts"
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { breakLock } from "../pipeline/lockedMessage.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
-
-/**
- * Breaks the lock if it has expired. Otherwise returns an `Idle` result, which makes the consumer wait
- * until the lock is released or expires.
- */
-export const awaitOrBreakLock = (
-  server: ServerInstance,
-  tx: Attempt,
-  consumer: ConsumerState,
-  header: ServerHeader,
-  lock: ServerLock
-): Effect.Effect<BatchResult> =>
-  Effect.flatMap(monotonicTimeMillis, (now): Effect.Effect<BatchResult> => {
-    // Strict mode runs the body twice and compares the writes, but the lock can expire between the runs.
-    exemptFromComparison(tx)
-    const remainingMillis = remainingLockMillis(server, consumer, lock, now, tx.timeMillis)
-    if (remainingMillis > 0) {
-      // Timers fire even while the server is locked. Setting an earlier timer changes the queue's watch key.
-      consumer.watchLoop?.watch(tx, server.keys.push)
-      consumer.watchLoop?.watch(tx, server.keys.header)
-      const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(server, consumer, tx.timeMillis))
-      return Effect.succeed({ _tag: "Idle", dueMillis })
-    }
-    const ended = breakLock(tx, server, header, consumer.hasStoreFailed)
-    return Effect.map(ended, (deadLetter) => ({ _tag: "Continue", deadLetter }))
-  })
 
 /** The tokens of the locks whose sections are running in this process. */
 const runningSections = sharedValue("runningSections", () => new Set<string>())
@@ -121,13 +92,13 @@ export const runWhileLocked = (
   })
 
 /**
- * Returns the time until the lock expires. The `lockTimeout` counts from the lock's stored timestamp or from when this
- * consumer first saw the lock, whichever is earlier. A timestamp from a clock that is ahead therefore cannot prolong
- * the lock.
+ * Returns the time until the lock expires. The `lockTimeout` counts from the lock's stored timestamp or from when a
+ * consumer's `lockTimer` first saw the lock, whichever is earlier. A timestamp from a clock that is ahead therefore
+ * cannot prolong the lock.
  */
-const remainingLockMillis = (
+export const remainingLockMillis = (
   server: ServerInstance,
-  consumer: ConsumerState,
+  lockTimer: ChangeTimer,
   lock: ServerLock,
   monotonicMillis: number,
   nowMillis: number
@@ -135,8 +106,7 @@ const remainingLockMillis = (
   const lockId = Bytes.toLatin1(lock.token)
   // The lock is uncertain if this process wrote it before a failover, or in a commit with an unknown result.
   if (server.tenant.recovery.isUncertain(lock.token) && !runningSections.has(lockId)) return 0
-  consumer.lockTimer ??= new ChangeTimer()
-  const seenMillis = consumer.lockTimer.unchangedSince(lockId, monotonicMillis)
+  const seenMillis = lockTimer.unchangedSince(lockId, monotonicMillis)
   const { lockTimeoutMillis } = server.options
   const ownLock = ownLocks.get(server)
   if (ownLock !== undefined && equalsBytes(ownLock.token, lock.token)) return lockTimeoutMillis

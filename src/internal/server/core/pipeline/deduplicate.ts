@@ -21,9 +21,9 @@ import * as Metrics from "../../definition/metrics.ts"
 import { countDroppedCast } from "../../storage/idempotency/droppedCasts.ts"
 import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fingerprint.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
-import * as Replies from "../client/replyCodec.ts"
 import type { HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
+import * as Replies from "../replies/replyCodec.ts"
 
 /** The result of looking up a message's idempotency key. */
 export type DeduplicationResult =

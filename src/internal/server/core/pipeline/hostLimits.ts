@@ -14,16 +14,16 @@ import * as Envelopes from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import type { PreparedActions } from "../actions/prepare.ts"
-import type { ConsumerState } from "../consumer/consumerState.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
+import type { LimitPermit } from "../instance/limit.ts"
 import { GuestCrash, LimitCrash } from "./failures.ts"
 import type { Batch } from "./model.ts"
 
-/** Returns whether a queued message may run now. One that may lock takes the host's lock permit, if one is free. */
-export const tryAcquireLockPermit = (tx: Attempt, consumer: ConsumerState, input: IncomingMessage): boolean => {
+/** Returns whether a queued message may run now. One that may lock takes `permit`, if its host has one free. */
+export const tryAcquireLockPermit = (tx: Attempt, permit: LimitPermit | undefined, input: IncomingMessage): boolean => {
   const mayLock = input.message.locks && !Envelopes.isExpired(input, tx.timeMillis)
-  if (!mayLock || consumer.lockPermit === undefined) return true
-  const hasPermit = consumer.lockPermit.tryAcquire()
+  if (!mayLock || permit === undefined) return true
+  const hasPermit = permit.tryAcquire()
   // Strict mode runs the body twice and compares the writes, but a permit can become free between the runs.
   if (!hasPermit) exemptFromComparison(tx)
   return hasPermit

@@ -13,8 +13,8 @@ import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { logFinalFailure } from "../../../base/telemetry/defects.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
 import { serverIdentity } from "../../storage/layout.ts"
-import { type EncodedReply, InvalidReply, ReplyTooLarge } from "../client/replyCodec.ts"
 import { type HandlerResult, type IncomingMessage, unchangedResult } from "../handlers/invoke.ts"
+import { type EncodedReply, InvalidReply, ReplyTooLarge } from "../replies/replyCodec.ts"
 import type { Batch } from "./model.ts"
 
 /** What a message found before its handler ran. */

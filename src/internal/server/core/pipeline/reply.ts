@@ -9,8 +9,8 @@
 import * as Effect from "effect/Effect"
 import type { Caller } from "../../../queue/envelope.ts"
 import type { Message } from "../../definition/model.ts"
-import { markDeferred, markDirectCallDeferred, markWaiting, replyIfWaiting } from "../client/replyDelivery.ts"
 import type { HandlerResult } from "../handlers/invoke.ts"
+import { markDeferred, markDirectCallDeferred, markWaiting, replyIfWaiting } from "../replies/replyDelivery.ts"
 import type { Batch } from "./model.ts"
 
 /**

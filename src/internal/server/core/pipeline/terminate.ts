@@ -22,8 +22,8 @@ import { loadFailureKey } from "../../storage/loadFailure.ts"
 import { clearUnusedCounters } from "../../storage/queueCounters.ts"
 import { removeFromServerList, type ServerRecord } from "../../storage/state.ts"
 import { hasStateRows, notifyDeleted } from "../../storage/stateWrite.ts"
-import * as Replies from "../client/replyCodec.ts"
-import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
+import * as Replies from "../replies/replyCodec.ts"
+import { CallerSet, readDeferredCalls } from "../replies/replyDelivery.ts"
 import type { Batch } from "./model.ts"
 
 /**

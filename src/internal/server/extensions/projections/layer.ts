@@ -26,7 +26,7 @@ import { CurrentTenant, type TenantRuntime } from "../../../store/tenant/service
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { subscribeToKey } from "../../../store/watches/keyWatcher.ts"
-import { CurrentExecution } from "../../core/client/reentrancy.ts"
+import { CurrentExecution } from "../../core/instance/reentrancy.ts"
 import type { Definition } from "../../definition/model.ts"
 import { invalidOption, parseExactOptions, parseOptions } from "../../definition/parse.ts"
 import { RegisteredProjections } from "../../definition/registries.ts"

@@ -55,7 +55,7 @@ const FREE_RETENTION_MILLIS = 10 * 60_000
 
 /**
  * Maximum number of open records that are freed when a server terminates. It equals `MAX_WAITING_MARKERS` in
- * `core/client/replyDelivery.ts`.
+ * `core/replies/replyDelivery.ts`.
  */
 const MAX_OPEN_RECORDS = 20_000
 

@@ -26,7 +26,7 @@ import { type ServerKeys, WaitingMarkers } from "../../storage/layout.ts"
 /**
  * Values of a waiting marker: the call has not been handled yet, or it has been handled and awaits a deferred reply,
  * which a later transaction sends. `WAITING` is followed by the call's origin, if it has one: the calling server, whose
- * queue is blocked until the reply comes. `callCycles.ts` follows origins to find deadlocks.
+ * queue is blocked until the reply comes. `core/client/callCycles.ts` follows origins to find deadlocks.
  */
 const WAITING = Uint8Array.of(1)
 const DEFERRED = Uint8Array.of(2)
