@@ -165,6 +165,7 @@ storeSuite((store, backend) => {
             [{ maxRunning: 1, rateLimit: { limit: 1, window: "2 years" } }, "rateLimit"],
             [{ maxRunning: 1, pausedUntil: FAR }, "pausedUntil"],
             [{ concurrencyKey: "acme", maxRunning: 1, pausedUntil: "soon" }, "pausedUntil"],
+            [{ concurrencyKey: "acme", maxRunning: 1, pausedUntil: "1969-12-31T23:59:00Z" }, "pausedUntil"],
             [{ concurrencyKey: undefined, maxRunning: 1 }, "concurrencyKey"],
             [{ concurrencyKey: {}, maxRunning: 1 }, "concurrencyKey"],
             [{ key: "acme", maxRunning: 1 }, "key"],

@@ -29,7 +29,16 @@ it.live("the CLI shows whose backlog it is, and sets and clears limits", () => {
     assert.notInclude(yield* jobs("keys", "mail", "--min-due=2"), "small")
 
     const before = yield* limits
-    for (const flag of ["max-running=0", "max-running=", "rate-limit=100", "rate-limit=1/moon", "paused-until=soon"]) {
+    for (
+      const flag of [
+        "max-running=0",
+        "max-running=",
+        "rate-limit=100",
+        "rate-limit=1/moon",
+        "paused-until=soon",
+        "paused-until=1969-12-31"
+      ]
+    ) {
       assert.deepInclude(yield* Effect.flip(setLimits(`--${flag}`)), { _tag: "InvalidOption" }, flag)
     }
     assert.deepStrictEqual(yield* limits, before)

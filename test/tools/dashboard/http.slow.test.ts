@@ -437,7 +437,7 @@ describe("Dashboard.layer", () => {
       const before = yield* tenantSnapshot
       const kill = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = { method: "POST", headers: { ...headers, ...MUTATION_HEADERS } }
-      assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: kill })).status, 401)
+      assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: kill })).status, 403)
       assert.deepStrictEqual(yield* tenantSnapshot, before)
       const remove = { operation: "jobs.remove", type: "\"letters\"", id: "\"dies\"" }
       assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: remove })).status, 200)
@@ -445,7 +445,7 @@ describe("Dashboard.layer", () => {
       assert.isTrue(seen.every(({ tenant }) => tenant.join("/") === "shop/live"))
       assert.deepStrictEqual(
         seen.map(({ isWrite, operation }) => isWrite ? `write ${operation}` : operation),
-        [undefined, undefined, undefined, undefined, undefined, "write servers.kill", "write jobs.remove"]
+        [undefined, undefined, undefined, undefined, undefined, "write servers.kill", undefined, "write jobs.remove"]
       )
     })
   )

@@ -36,7 +36,7 @@ describe("concurrency keys in a browser", () => {
         await page.getByRole("button", { name: "Filter" }).click()
         await page.getByRole("rowheader", { name: "bakery" }).waitFor({ state: "detached" })
         await setLimits(page, `"megastore"`, { "Running at a time": "0", "Paused until": "" })
-        await page.getByRole("alert").getByText(/"maxRunning" must be a positive integer/).waitFor()
+        await page.getByRole("alert").getByText(/"Running at a time" must be a whole number/).waitFor()
         await page.getByLabel("Running at a time").fill("4")
         await page.getByRole("dialog").getByRole("button", { name: "Set limits" }).click()
         await page.getByRole("cell", { name: "4 at a time, 10 per 1m", exact: true }).waitFor()

@@ -72,7 +72,7 @@ describe.each(Object.entries(MOUNTS))("%s", (_, mount) => {
       remove({ "x-effect-dgen": "" }),
       remove({ "content-type": "application/x-www-form-urlencoded" })
     ])
-    expect(refused.map(({ status }) => status)).toEqual([401, 403, 403, 415])
+    expect(refused.map(({ status }) => status)).toEqual([403, 403, 403, 415])
     // A proxy that replaces the Host header causes the same refusal.
     expect(await refused[1].text()).toContain("Host header")
     expect(await letters.getState("a")).toBe("pending")

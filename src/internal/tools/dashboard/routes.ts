@@ -12,10 +12,18 @@ import type * as HttpServerResponse from "effect/http/HttpServerResponse"
 import type { Tenant } from "../../../Tenant.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import type { Failure } from "../admin/operation/operation.ts"
-import { type AccessPolicy, checkAccess, checkOrigin, DENIED, RequestError } from "./api/authorization.ts"
+import {
+  type AccessPolicy,
+  allowedWrites,
+  checkOrigin,
+  checkRead,
+  checkWrite,
+  DENIED,
+  RequestError
+} from "./api/authorization.ts"
 import type { Params, Plan } from "./api/endpoint.ts"
-import { parseMutation } from "./api/operations.ts"
-import type { About } from "./api/types.ts"
+import { MUTATIONS, parseMutation } from "./api/operations.ts"
+import type { About, Permissions } from "./api/types.ts"
 import * as Assets from "./assets.ts"
 import { readBody, readParams } from "./body.ts"
 import { QUERIES } from "./endpoints.ts"
@@ -75,6 +83,23 @@ const failWithTimeout = Effect.fnUntraced(function*(source: DashboardSource) {
 const withQueryTimeout = <A>(source: DashboardSource, query: Effect.Effect<A, RequestError>) =>
   Effect.timeoutOrElse(query, { duration: QUERY_TIMEOUT_MILLIS, orElse: () => failWithTimeout(source) })
 
+const OTHER_TENANT = new RequestError({
+  status: 409,
+  message: "This address now serves another tenant or store than this page shows. Nothing was changed. Reload the page."
+})
+
+/**
+ * Refuses the request of a page that shows another tenant. An application can choose the tenant by a cookie that another tab has
+ * changed, and the CLI can be restarted on the same port. A dialog would then change an object of the same name in the wrong tenant.
+ */
+const checkShownTenant = (
+  { store, tenant }: DashboardSource,
+  { headers: { "x-effect-dgen-tenant": shown } }: HttpServerRequest
+): Effect.Effect<void, RequestError> =>
+  shown === undefined || shown === encodeURIComponent(JSON.stringify([store, tenant]))
+    ? Effect.void
+    : Effect.fail(OTHER_TENANT)
+
 /** Converts request errors to responses. A defect is logged and becomes a 500. */
 const handleErrors = <A, B>(
   effect: Effect.Effect<A, RequestError>,
@@ -91,8 +116,9 @@ const handleErrors = <A, B>(
 export const add = Effect.fnUntraced(
   function*(router: HttpRouter, policy: AccessPolicy, source: DashboardSource, mount: MountOptions) {
     const { base, session } = mount
-    const checkRead = (request: HttpServerRequest) =>
-      checkAccess(policy, { operation: undefined, isWrite: false, tenant: source.tenant, request })
+    const { store, tenant } = source
+    const checkReader = (request: HttpServerRequest) =>
+      Effect.andThen(checkRead(policy, { tenant, request }), checkShownTenant(source, request))
 
     /** Parses a request, authorizes its plan, and runs that plan. */
     const authorized = Effect.fnUntraced(function*<A>(
@@ -100,17 +126,18 @@ export const add = Effect.fnUntraced(
       parse: Effect.Effect<Plan<A>, RequestError>
     ) {
       // A malformed request has no plan. Only a requester that may read receives the validation error.
-      const plan = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkRead(request))
+      const plan = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkReader(request))
       const { mutation: operation, onDenied = Effect.void } = plan
       if (operation === undefined) {
-        yield* checkRead(request)
+        yield* checkReader(request)
         return yield* withQueryTimeout(source, source.run(plan))
       }
       // A failure to record the denial is ignored, so that a denied requester does not even learn that the store is
       // down.
       const record = () =>
         policy.readOnly ? Effect.void : Effect.ignore(withQueryTimeout(source, source.runInTenant(onDenied)))
-      yield* Effect.tapError(checkAccess(policy, { operation, isWrite: true, tenant: source.tenant, request }), record)
+      yield* Effect.tapError(checkWrite(policy, { tenant, request }, operation), record)
+      yield* checkShownTenant(source, request)
       return yield* source.run(plan)
     })
 
@@ -125,20 +152,26 @@ export const add = Effect.fnUntraced(
           Responses.jsonError
         ))
 
-    yield* addPage(router, policy, mount, session === undefined ? checkRead : () => Effect.void)
+    yield* addPage(router, policy, mount, session === undefined ? checkReader : () => Effect.void)
 
-    const about: About = { tenant: source.tenant, store: source.store, readOnly: policy.readOnly }
-    yield* api("GET", "about", (request) => Effect.as(checkRead(request), about))
+    const about: About = { tenant, store, readOnly: policy.readOnly }
+    yield* api("GET", "about", (request) => Effect.as(checkReader(request), about))
+    // It is a POST with the header of a write, so that `authorize` sees a request like that of a mutation.
+    yield* api("POST", "permissions", (request) =>
+      checkReader(request).pipe(
+        Effect.andThen(allowedWrites(policy, { tenant, request }, MUTATIONS)),
+        Effect.map((operations): Permissions => ({ operations }))
+      ))
     for (const { isPrivate, parse, path } of QUERIES) {
       yield* api(isPrivate ? "POST" : "GET", path, (request) => {
-        const params = isPrivate ? readParams(request, checkRead(request)) : Effect.succeed(parseParams(request))
+        const params = isPrivate ? readParams(request, checkReader(request)) : Effect.succeed(parseParams(request))
         return authorized(request, Effect.flatMap(params, parse))
       })
     }
     yield* router.add("POST", `${base}/api/mutate` as "/", (request) =>
       Responses.withProgress((show) => {
         const mutation = Effect.gen(function*() {
-          const body = yield* readBody(request, checkRead(request))
+          const body = yield* readBody(request, checkReader(request))
           return yield* parseMutation(body, yield* policy.identify(request), show)
         })
         const result = Effect.andThen(checkOrigin(policy, request, "POST"), authorized(request, mutation))

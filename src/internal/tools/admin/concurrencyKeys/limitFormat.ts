@@ -70,7 +70,7 @@ export const LIMIT_OPTIONS = {
   pausedUntil: {
     ...limitField<number, DateTime.DateTime.Input>(
       Options.time,
-      "Start nothing of the key before a time, such as 2030-01-31T10:00:00Z",
+      "Start nothing of the key before a future time, such as 2030-01-31T10:00:00+01:00, or in UTC without an offset",
       (text) => text
     ),
     toText: (millis: number) => DateTime.formatIso(toDateTime(millis))

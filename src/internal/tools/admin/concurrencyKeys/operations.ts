@@ -10,12 +10,12 @@ import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Options from "../../../base/options/options.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
-import { genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
+import { genericJobScope, type JobScope, toDateTime } from "../../../jobs/definition/model.ts"
 import * as Limits from "../../../jobs/storage/limits.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { isDigest, packKey } from "../../../workflows/definition/limitsAndOptions.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
-import { formatOverdue } from "../display/format.ts"
+import { formatOverdue, formatTime } from "../display/format.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 import { describeType, JOB_TYPE, type OfType, workflowOf } from "../jobs/jobTypes.ts"
 import type { LookupError } from "../operation/errors.ts"
@@ -48,8 +48,10 @@ export interface KeyAdmin<Name> {
   ) => Effect.Effect<UnstableShape<LimitsRow>, LookupError, Transaction>
 
   /**
-   * Changes limits like the `setLimits` of a job type, and returns those that are then stored. Invalid limits fail with
-   * `InvalidOption`, and change nothing. A workflow with a redacted payload takes only the digest of a key, which `keys` shows.
+   * Changes limits like the `setLimits` of a job type, and returns those that are then stored. Invalid limits, and a
+   * `pausedUntil` that has passed, fail with `InvalidOption` and change nothing.
+   *
+   * A workflow with a redacted payload takes only the digest of a key, which `keys` shows.
    * Also pass the digest if the function in `Limits` returns a `Redacted`.
    */
   readonly setLimits: (
@@ -130,6 +132,15 @@ const SET_LIMITS = {
     }
     if ([maxRunning, rate, pausedUntil].every((change) => change === undefined)) {
       return yield* invalidOption("options", "must have maxRunning, rateLimit or pausedUntil")
+    }
+    // A past time would pause nothing, and would end the key's current pause.
+    const { timeMillis } = jobScope.tx
+    if (typeof pausedUntil === "number" && pausedUntil <= timeMillis) {
+      const [given, now] = [pausedUntil, timeMillis].map((millis) => formatTime(toDateTime(millis)))
+      return yield* invalidOption(
+        "pausedUntil",
+        `must be in the future, but is ${given}, and it is ${now}. To end a pause, pass null`
+      )
     }
     const rateLimit = rate && { limit: rate.limit, window: rate.windowMillis }
     const changes = { ...key !== undefined && { concurrencyKey: key }, maxRunning, rateLimit, pausedUntil }

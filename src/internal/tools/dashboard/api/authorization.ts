@@ -28,6 +28,9 @@ import type { Operation } from "./types.ts"
  * The input names no server, job or execution. A function that looks for such a field, as `tuid`, `job` or `workflow`, denies the
  * request, which is logged. So does one that lists or copies the fields, as `{ ...access }` does: read them by name.
  *
+ * The page offers only the writes that the user may make. To find those, it calls `authorize` once for each operation, when it
+ * opens, every 30 seconds and after each change. So a call with `isWrite` does not mean that the user has attempted a write.
+ *
  * The operation of a write is known only once its body has been read. Before the dashboard reports a malformed
  * request, or reads more than 64 KiB of a body, it therefore calls `authorize` as for a read.
  *
@@ -147,9 +150,43 @@ export const runRule = Effect.fnUntraced(function*<A extends object, E, R>(
   return misuse === undefined ? isAllowed : yield* Effect.die(misuse)
 })
 
-/** Checks that an access is authorized, and that it is not a write to a read-only dashboard. */
-export const checkAccess = ({ authorize, readOnly }: AccessPolicy, access: Access): Effect.Effect<void, RequestError> =>
-  Effect.flatMap(authorize(access), (isAuthorized) => {
-    if (isAuthorized !== true) return Effect.fail(DENIED)
-    return access.isWrite && readOnly ? refuse(403, "This dashboard is read-only.") : Effect.void
-  })
+/** Who asks for access, and to which tenant. */
+export type Requester = Pick<Access, "request" | "tenant">
+
+const isAuthorized = (policy: AccessPolicy, access: Access): Effect.Effect<boolean> =>
+  Effect.map(policy.authorize(access), (answer) => answer === true)
+
+export const checkRead = (policy: AccessPolicy, requester: Requester): Effect.Effect<void, RequestError> =>
+  Effect.flatMap(
+    isAuthorized(policy, { ...requester, isWrite: false, operation: undefined }),
+    (isAllowed) => isAllowed ? Effect.void : Effect.fail(DENIED)
+  )
+
+/** Checks that a write is authorized, and that the dashboard is not read-only. */
+export const checkWrite = Effect.fnUntraced(function*(
+  policy: AccessPolicy,
+  requester: Requester,
+  operation: Operation
+): Effect.fn.Return<void, RequestError> {
+  if (!(yield* isAuthorized(policy, { ...requester, isWrite: true, operation }))) {
+    // A user who may read is signed in, so signing in again would not help.
+    yield* checkRead(policy, requester)
+    return yield* refuse(403, `You do not have the permission ${operation}, so nothing was changed.`)
+  }
+  if (policy.readOnly) return yield* refuse(403, "This dashboard is read-only.")
+})
+
+/** Each call of `authorize` may query the application's database. */
+const MAX_CONCURRENT_QUESTIONS = 4
+
+/** Returns the writes that `checkWrite` would allow. Nothing is attempted, so the audit trail gets no record. */
+export const allowedWrites = (
+  policy: AccessPolicy,
+  requester: Requester,
+  operations: ReadonlyArray<Operation>
+): Effect.Effect<ReadonlyArray<Operation>> =>
+  Effect.filter(
+    policy.readOnly ? [] : operations,
+    (operation) => isAuthorized(policy, { ...requester, isWrite: true, operation }),
+    { concurrency: MAX_CONCURRENT_QUESTIONS }
+  )

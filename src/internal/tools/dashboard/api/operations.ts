@@ -17,6 +17,7 @@ import * as Operation from "../../admin/operation/operation.ts"
 import { collect, runTransaction } from "../../admin/operation/scan.ts"
 import type { RequestError } from "./authorization.ts"
 import { badRequest, type Endpoint, type Plan, type RunContext } from "./endpoint.ts"
+import type { Operation as Write } from "./types.ts"
 
 /** The bounds of the scan for one page. If it reaches one, the page is shorter than its limit and has a cursor. */
 const SCAN_BOUNDS = { scanLimit: 1_000, timeLimitMillis: 2_000 }
@@ -61,7 +62,7 @@ const toPlan = <A>(
   return Effect.mapBoth(Input.decodeNamed(operation, fields, isWrite), {
     onFailure: ({ message }) => badRequest(message),
     onSuccess: (input) => ({
-      mutation: isWrite ? operation.name as never : undefined,
+      mutation: isWrite ? operation.name as Write : undefined,
       run: Effect.fnUntraced(function*(context: RunContext) {
         const resolved = resolve === undefined ? input : yield* runTransaction(() => resolve(input))
         return yield* run({ ...resolved, values: context.values }, context)
@@ -72,6 +73,9 @@ const toPlan = <A>(
 }
 
 const OFFERED = OPERATIONS.filter(({ hasNoEndpoint }) => hasNoEndpoint !== true) as ReadonlyArray<Operation.Any>
+
+/** The names of all writes. */
+export const MUTATIONS = OFFERED.flatMap(({ kind, name }) => kind === "mutation" ? [name as Write] : [])
 
 export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutation").map((operation): Endpoint => {
   const respond = (input: unknown, context: RunContext) =>

@@ -2,7 +2,7 @@
 // stay current. Mutations carry a custom header that an HTML form cannot send, which prevents CSRF.
 import { useEffect, useState } from "preact/hooks"
 import type { MutationReply } from "../api/operations.ts"
-import type { Responses } from "../api/types.ts"
+import type { About, Responses } from "../api/types.ts"
 import { credentials } from "./session.ts"
 
 /** How long the server may be silent, in milliseconds. It keeps sending the progress of a slow mutation. */
@@ -29,6 +29,13 @@ export class RequestFailed extends Error {
   }
 }
 
+let shownTenant: Record<string, string> = {}
+
+/** Names the tenant in every later request, which the server refuses if its address has come to serve another one. */
+export const keepToTenant = ({ store, tenant }: About): void => {
+  shownTenant = { "x-effect-dgen-tenant": encodeURIComponent(JSON.stringify([store, tenant])) }
+}
+
 /** Fetches the text of a response, and passes each complete line to `onLine` as it arrives. */
 const fetchText = async (path: string, init: RequestInit, timeout: number, onLine?: (line: string) => void) => {
   const silence = new AbortController()
@@ -37,7 +44,7 @@ const fetchText = async (path: string, init: RequestInit, timeout: number, onLin
     // A framework can redirect in order to add a trailing slash.
     const response = await fetch(new URL(`api/${path}`, import.meta.url), {
       ...init,
-      headers: { ...init.headers as Record<string, string>, ...credentials() },
+      headers: { ...init.headers as Record<string, string>, ...credentials(), ...shownTenant },
       signal: AbortSignal.any(init.signal ? [silence.signal, init.signal] : [silence.signal]),
       mode: "same-origin"
     })

@@ -122,7 +122,12 @@ export const Chart = (props: ChartProps) => {
   )
 }
 
-const timeOfDay = new Intl.DateTimeFormat("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit" })
+const timeOfDay = new Intl.DateTimeFormat("en-GB", {
+  weekday: "short",
+  hour: "2-digit",
+  minute: "2-digit",
+  timeZoneName: "short"
+})
 
 const toPlotData = ({ at, series }: ChartProps): uPlot.AlignedData => [
   at.map((millis) => millis / SECOND_MILLIS),

@@ -2,6 +2,7 @@
 // only as text, so that a payload cannot inject markup.
 import type { ComponentChildren } from "preact"
 import { useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks"
+import { AdminText } from "./adminText.tsx"
 import type { Polled, RequestFailed } from "./api.ts"
 import { absoluteTime, age, boundedCount, exact, preview, relative } from "./format.ts"
 
@@ -67,7 +68,9 @@ export const Alert = (props: {
   return (
     <section class={`card alert ${props.tone}`} aria-labelledby={id}>
       <div class="card-head">
-        <h2 id={id}>{props.title}</h2>
+        <h2 id={id}>
+          <AdminText text={props.title} />
+        </h2>
         {props.note === undefined ? null : <span class="note">{props.note}</span>}
       </div>
       <div class="alert-body">{props.children}</div>
@@ -257,7 +260,9 @@ export const Button = (props: {
 export const Loading = (props: { readonly failed: RequestFailed | undefined }) =>
   props.failed === undefined
     ? <p class="empty" role="status">Loading …</p>
-    : <p class="problem" role="alert">{props.failed.message}</p>
+    : <p class="problem" role="alert">
+      <AdminText text={props.failed.message} />
+    </p>
 
 /** The error that a view shows while it still displays earlier data. */
 export const StaleWarning = (props: { readonly failed: RequestFailed | undefined }) =>

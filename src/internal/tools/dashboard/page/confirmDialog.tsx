@@ -2,6 +2,7 @@
 // is a native modal `<dialog>`, which traps the keyboard focus and cancels on Escape.
 import type { ComponentChildren } from "preact"
 import { useLayoutEffect, useRef, useState } from "preact/hooks"
+import { AdminText } from "./adminText.tsx"
 import { mutate, refreshQueries, RequestFailed } from "./api.ts"
 import { Button } from "./components.tsx"
 import { createSignal } from "./signal.ts"
@@ -21,6 +22,8 @@ export interface Confirmation {
   readonly form?: ((set: (fields: object | undefined) => void) => ComponentChildren) | undefined
   /** Replaces the server's report in the toast, if the page itself shows the result. */
   readonly successText?: string | undefined
+  /** Puts the server's refusal into the words of the form. */
+  readonly explainRefusal?: ((message: string) => string) | undefined
   /** Default: refreshes every query on the page. */
   readonly onSuccess?: (() => void) | undefined
 }
@@ -45,6 +48,10 @@ export const confirmMutation = (confirmation: Confirmation): void => {
   openDialog.set({ confirmation, id: lastDialogId })
 }
 
+// A dialog that stayed over the next page would seem to be about that page's object. The browser's Back can also restore a
+// page that was left for another address.
+for (const navigation of ["hashchange", "pagehide"]) addEventListener(navigation, () => openDialog.set(undefined))
+
 const TOAST_MILLIS = 8_000
 
 const closeToast = (id: symbol): void => toasts.set(new Map([...toasts.get()].filter(([other]) => other !== id)))
@@ -55,9 +62,11 @@ const showToast = (id: symbol, toast: ToastState): void => {
   if (toast.title === undefined) setTimeout(() => closeToast(id), TOAST_MILLIS)
 }
 
-const describeFailure = (cause: unknown): string => {
+const describeFailure = (cause: unknown, { explainRefusal }: Confirmation): string => {
   if (!(cause instanceof RequestFailed)) return String(cause)
-  return cause.isAnswer ? cause.message : `${cause.message} The change may still be made: see the audit trail.`
+  return cause.isAnswer
+    ? explainRefusal?.(cause.message) ?? cause.message
+    : `${cause.message} The change may still be made: see the audit trail.`
 }
 
 /** Renders the open dialog, if any. */
@@ -86,6 +95,7 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     if (fields === undefined || isBusy) return
     setBusy(true)
     const id = Symbol()
+    const { href } = location
     let title: string | undefined
     const showProgress = (text: string) => {
       title = confirmation.title
@@ -97,11 +107,15 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
       close()
       showToast(id, { title, text: confirmation.successText ?? message, phase: "succeeded" })
       const { onSuccess = refreshQueries } = confirmation
-      onSuccess()
+      // `onSuccess` can navigate, and must not take the user from a page that they have opened meanwhile.
+      if (location.href === href) onSuccess()
+      else refreshQueries()
     } catch (cause) {
+      // A refusal often means that the page is out of date.
+      refreshQueries()
       setBusy(false)
-      if (dialog.current?.open) setProblem(describeFailure(cause))
-      else showToast(id, { title: confirmation.title, text: describeFailure(cause), phase: "failed" })
+      if (dialog.current?.open) setProblem(describeFailure(cause, confirmation))
+      else showToast(id, { title: confirmation.title, text: describeFailure(cause, confirmation), phase: "failed" })
     }
   }
   return (
@@ -110,7 +124,11 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
         <h2 id="question">{confirmation.title}</h2>
         <div class="question">{confirmation.text}</div>
         {confirmation.form?.(setFields)}
-        {problem === "" ? null : <p class="problem" role="alert">{problem}</p>}
+        {problem === "" ? null : (
+          <p class="problem" role="alert">
+            <AdminText text={problem} />
+          </p>
+        )}
         <div class="actions end">
           <button
             type="button"
@@ -141,7 +159,9 @@ export const Toasts = () => (
       ([id, { phase, text, title }]) => (
         <div key={id} class={`toast ${phase}`} aria-busy={phase === "running"}>
           {title === undefined ? null : <strong>{title.replace(/\?$/, "")}</strong>}
-          <span>{text}</span>
+          <span>
+            <AdminText text={text} />
+          </span>
           {phase === "running"
             ? <progress aria-label="In progress" />
             : title !== undefined && (

@@ -9,8 +9,12 @@ const time = new Intl.DateTimeFormat("en-GB", {
   day: "numeric",
   hour: "2-digit",
   minute: "2-digit",
-  second: "2-digit"
+  second: "2-digit",
+  timeZoneName: "short"
 })
+
+/** The browser's zone, such as `Europe/Berlin`. The page reads and shows every time in it. */
+export const TIME_ZONE: string = time.resolvedOptions().timeZone
 
 const COMPACT_THRESHOLD = 1_000_000
 
@@ -48,6 +52,14 @@ export const age = (millis: number): string => {
   const rest = Math.floor((millis % unit) / nextUnit)
   return rest === 0 ? whole : `${whole} ${rest} ${nextName}`
 }
+
+/** Formats a configured duration without rounding, such as "7 d" or "1 m 30 s". */
+export const interval = (millis: number): string =>
+  UNITS.flatMap(([name, unit], index) => {
+    const rest = millis % (UNITS[index - 1]?.[1] ?? Infinity)
+    const amount = name === "s" ? rest / unit : Math.floor(rest / unit)
+    return amount === 0 ? [] : [`${amount} ${name}`]
+  }).join(" ")
 
 /** Formats a duration in one unit, for a chart axis. */
 export const shortAge = (millis: number): string => {

@@ -2,19 +2,20 @@
 // names.
 import { render } from "preact"
 import { useLayoutEffect, useRef } from "preact/hooks"
-import type { About } from "../api/types.ts"
-import { usePolled } from "./api.ts"
+import type { About, Permissions } from "../api/types.ts"
+import { keepToTenant, usePolled } from "./api.ts"
 import { Badge, Loading } from "./components.tsx"
 import { ConfirmDialog, Toasts } from "./confirmDialog.tsx"
+import { TIME_ZONE } from "./format.ts"
 import { Icon } from "./icons.tsx"
-import { CanWrite } from "./mutationButton.tsx"
 import { WithPauseBanner } from "./pauseBanner.tsx"
+import { AllowedOperations } from "./permissions.ts"
 import { routeUrl, useRoute } from "./route.ts"
 import { signIn } from "./session.ts"
 import { type View, VIEWS } from "./views.ts"
 import { SearchBox } from "./views/search.tsx"
 
-/** Polling interval of `about`, in milliseconds. The tenant never changes, but the user's authorization can. */
+/** Polling interval of the user's session and permissions, in milliseconds. */
 const ABOUT_POLL_MILLIS = 30_000
 
 const App = () => {
@@ -22,6 +23,10 @@ const App = () => {
   const { params } = route
   const view = VIEWS.find(({ name }) => name === route.view) ?? VIEWS[0]!
   const { data, failed } = usePolled<About>("about", ABOUT_POLL_MILLIS)
+  const permissions = usePolled<Permissions>("permissions", ABOUT_POLL_MILLIS, {})
+  // If the permissions cannot be read, the page offers no write.
+  const allowed = permissions.data?.operations ?? (permissions.failed && [])
+  useLayoutEffect(() => data && keepToTenant(data), [data])
   const main = useRef<HTMLElement>(null)
   const isFirstRender = useRef(true)
   // Move the focus to the start of the content after navigation, as a full page load would. A deferred effect would take
@@ -49,16 +54,16 @@ const App = () => {
       >
         Skip to content
       </a>
-      <Sidebar current={view} about={data} />
+      <Sidebar current={view} about={data} isReadOnly={allowed?.length === 0} />
       <main ref={main} id="main" tabIndex={-1}>
-        {data === undefined
+        {data === undefined || allowed === undefined
           ? failed && <Loading failed={failed} />
           : (
-            <CanWrite.Provider value={!data.readOnly}>
+            <AllowedOperations.Provider value={allowed}>
               <WithPauseBanner>
                 <view.component route={route} />
               </WithPauseBanner>
-            </CanWrite.Provider>
+            </AllowedOperations.Provider>
           )}
       </main>
       <ConfirmDialog />
@@ -67,7 +72,11 @@ const App = () => {
   )
 }
 
-const Sidebar = ({ about, current }: { readonly current: View; readonly about: About | undefined }) => (
+const Sidebar = ({ about, current, isReadOnly }: {
+  readonly current: View
+  readonly about: About | undefined
+  readonly isReadOnly: boolean
+}) => (
   <header class="sidebar">
     <div class="sidebar-content">
       <div class="brand">
@@ -99,7 +108,9 @@ const Sidebar = ({ about, current }: { readonly current: View; readonly about: A
               <span class="mono">{about.store}</span>
             </>
           )}
-          {about.readOnly ? <Badge tone="warn">read only</Badge> : null}
+          <span class="about-label">Time zone</span>
+          <span class="mono">{TIME_ZONE}</span>
+          {about.readOnly || isReadOnly ? <Badge tone="warn">read only</Badge> : null}
         </div>
       )}
     </div>

@@ -1,12 +1,10 @@
-// The button for any operation that changes the store, which always asks for confirmation first. A read-only dashboard
-// renders none, so a view does not have to check.
-import { type ComponentChildren, createContext } from "preact"
-import { useContext } from "preact/hooks"
+// The button for any operation that changes the store, which always asks for confirmation first. It is rendered only if
+// the user may make its operation, so a view does not have to check.
+import type { ComponentChildren } from "preact"
 import type { MutationBody, MutationFields, OnlyFieldsOf, Operation } from "../api/types.ts"
 import { Button } from "./components.tsx"
 import { confirmMutation } from "./confirmDialog.tsx"
-
-export const CanWrite = createContext(false)
+import { useIsAllowed } from "./permissions.ts"
 
 /** Passes the fields of a form to its dialog, which cannot be confirmed while they are `undefined`. */
 export type SetFields<Name extends Operation> = <Given extends MutationFields<Name>>(
@@ -24,11 +22,12 @@ export const MutationButton = <const Body extends MutationBody>(props: {
   readonly form?: ((set: SetFields<Body["operation"]>) => ComponentChildren) | undefined
   readonly onSuccess?: (() => void) | undefined
   readonly successText?: string
+  readonly explainRefusal?: (message: string) => string
   readonly tone?: "plain" | "primary" | "danger"
   readonly large?: boolean
   readonly children: ComponentChildren
 }) => {
-  const { body, children, form, object, onSuccess, question, successText, tone = "plain", verb } = props
+  const { body, children, explainRefusal, form, object, onSuccess, question, successText, tone = "plain", verb } = props
   const onPress = () =>
     confirmMutation({
       title: question,
@@ -37,10 +36,12 @@ export const MutationButton = <const Body extends MutationBody>(props: {
       danger: tone === "danger",
       body,
       form,
+      explainRefusal,
       onSuccess,
       successText
     })
-  return useContext(CanWrite)
+  const isAllowed = useIsAllowed()
+  return isAllowed(body.operation)
     ? (
       <Button small={props.large !== true} tone={tone} label={object && `${verb} ${object}`} onPress={onPress}>
         {verb} …

@@ -1,7 +1,8 @@
 // The parts of a problem that the overview, the server list and a server's page all show.
-import { useContext } from "preact/hooks"
+import type { Operation } from "../api/types.ts"
+import { AdminText } from "./adminText.tsx"
 import { Badge, StoredText } from "./components.tsx"
-import { CanWrite } from "./mutationButton.tsx"
+import { useIsAllowed } from "./permissions.ts"
 
 /** The problems in which something is slow or waiting, and nothing has failed. */
 const WARNINGS = new Set([
@@ -27,32 +28,35 @@ export const ProblemBadge = ({ tag }: { readonly tag: string }) => (
   <Badge tone={toneOf(tag)}>{tag.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)}</Badge>
 )
 
-/** The buttons and pages that replace the CLI commands in a remedy. */
-const CONTROLS = new Map([
-  ["messages retry", "Retry now"],
-  ["messages dead-letter", "Dead-letter"],
-  ["messages remove", "Remove"],
-  ["jobs requeue", "Requeue"],
-  ["jobs remove", "Remove"],
-  ["servers clear-dropped-casts", "Clear"],
-  ["servers unlock", "Unlock"],
-  ["servers kill", "Kill and delete"],
-  ["servers queue", "Queue"],
-  ["jobs keys", "Keys and limits"],
-  ["workflows keys", "Keys and limits"],
-  ["processes list", "Processes"]
+/** The buttons and pages that replace the CLI commands in a remedy. A button has the operation that it needs. */
+const CONTROLS = new Map<string, readonly [label: string, operation?: Operation]>([
+  ["messages retry", ["Retry now", "messages.retry"]],
+  ["messages dead-letter", ["Dead-letter", "messages.deadLetter"]],
+  ["messages remove", ["Remove", "messages.remove"]],
+  ["jobs requeue", ["Requeue", "jobs.requeue"]],
+  ["jobs remove", ["Remove", "jobs.remove"]],
+  ["servers clear-dropped-casts", ["Clear", "servers.clearDroppedCasts"]],
+  ["servers unlock", ["Unlock", "servers.unlock"]],
+  ["servers kill", ["Kill and delete", "servers.kill"]],
+  ["servers queue", ["Queue"]],
+  ["jobs keys", ["Keys and limits"]],
+  ["workflows keys", ["Keys and limits"]],
+  ["processes list", ["Processes"]]
 ])
 
 /** Says what to do. The words in backticks are CLI commands, and are replaced by the page's controls if it has them. */
 export const Remedy = ({ tag, text }: { readonly tag?: string; readonly text: string }) => {
-  const canWrite = useContext(CanWrite)
-  const toCommand = (command: string, key: number) => {
+  const isAllowed = useIsAllowed()
+  const toControl = (command: string) => {
+    const [label, operation] = CONTROLS.get(command) ?? []
+    if (label === undefined || (operation !== undefined && !isAllowed(operation))) return undefined
     // An action that blocks others is pending, and the button of a pending job has another name.
-    const control = tag === "blockedActions" && command === "jobs requeue" ? "Run now" : CONTROLS.get(command)
-    return canWrite && control !== undefined ? <b key={key}>{control}</b> : <code key={key}>{command}</code>
+    return <b>{tag === "blockedActions" && command === "jobs requeue" ? "Run now" : label}</b>
   }
   return (
-    <p class="muted remedy">{text.split("`").map((part, index) => index % 2 === 1 ? toCommand(part, index) : part)}</p>
+    <p class="muted remedy">
+      <AdminText text={text} toControl={toControl} />
+    </p>
   )
 }
 

@@ -1,6 +1,7 @@
 // The dashboard's page of one job or durable action. An operator reads its last error and its data, and can cancel,
 // requeue or remove it.
 import type { Responses } from "../../api/types.ts"
+import { AdminText } from "../adminText.tsx"
 import { useOperation } from "../api.ts"
 import {
   Alert,
@@ -97,7 +98,11 @@ const Summary = (
         </Fact>
       )}
       {job.isCancelled && job.state === "dead" && <Fact name="Reason" wide>{job.error}</Fact>}
-      {job.waitsFor && <Fact name="Waits for" wide>{job.waitsFor.message}</Fact>}
+      {job.waitsFor && (
+        <Fact name="Waits for" wide>
+          <AdminText text={job.waitsFor.message} />
+        </Fact>
+      )}
       {action && (
         <Fact name="Job" wide>
           <span class="mono">{job.id.text}</span> of type{" "}

@@ -1,14 +1,14 @@
 // The dashboard's view of the concurrency keys of a job type or a workflow. An operator sees which key, such as a
 // customer, has a backlog and why it waits, and can change its limits without a deploy.
-import type { MutationFields } from "../../api/types.ts"
+import { AdminText } from "../adminText.tsx"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Count, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { jobTypeName } from "../links.tsx"
-import { ACTIONS_COLUMN, MutationButton, type SetFields } from "../mutationButton.tsx"
+import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
+import { explainRefusal, type Limits, LimitsForm } from "./limitsForm.tsx"
 
 type KeyRow = Row<"jobs.keys">
-type Limits = KeyRow["limits"]
 
 /** The job type or the workflow whose keys are shown. `params` names it in a request and in a route. */
 interface Owner {
@@ -124,7 +124,7 @@ const KeyTable = ({ hasMore, now, owner, rows }: {
         <Count key="running" value={running} />,
         <Age key="overdue" at={oldestDueAt < now ? oldestDueAt : undefined} now={now} />,
         <Reason key="reason" reason={reason} now={now} />,
-        <span key="limits" class="own-limits">{limits.text || <None />}</span>,
+        <span key="limits" class="own-limits">{limits.text ? <AdminText text={limits.text} /> : <None />}</span>,
         key && !key.isRedacted && <LimitsButton key="actions" owner={owner} concurrencyKey={key.text} limits={limits} />
       ]
     }))}
@@ -134,7 +134,9 @@ const KeyTable = ({ hasMore, now, owner, rows }: {
 const Reason = ({ now, reason }: { readonly reason: KeyRow["reason"]; readonly now: number }) =>
   reason === undefined ? <None /> : (
     <span class="badges">
-      <Badge tone={TONES[reason.kind]}>{reason.message}</Badge>
+      <Badge tone={TONES[reason.kind]}>
+        <AdminText text={reason.message} />
+      </Badge>
       {reason.until !== undefined && <RelativeTime at={reason.until} now={now} />}
     </span>
   )
@@ -148,54 +150,14 @@ const LimitsButton = ({ concurrencyKey, limits, owner }: {
     large={concurrencyKey === undefined}
     verb="Set limits"
     object={`of ${concurrencyKey ?? owner.name}`}
-    question={`Change the limits of ${concurrencyKey === undefined ? "all keys together" : "this key"}?`}
+    question={`Change the limits of ${
+      concurrencyKey === undefined ? "all keys" : `the key ${concurrencyKey}`
+    } of ${owner.name}?`}
     body={{ operation: `${owner.noun}.setLimits`, ...owner.params, concurrencyKey }}
     form={(set) => <LimitsForm limits={limits} canPause={concurrencyKey !== undefined} set={set} />}
+    explainRefusal={explainRefusal}
   >
     The limits of <code>{concurrencyKey ?? owner.name}</code>{" "}
     will change at once in all processes. Where a field is empty, the definition's limit applies.
   </MutationButton>
 )
-
-const FIELDS = [
-  ["maxRunning", "Running at a time", "10, or Infinity"],
-  ["rateLimit", "Starts per window", "100/minute, or 5/10 seconds"],
-  ["pausedUntil", "Paused until", "2030-01-31T10:00:00Z"]
-] as const satisfies ReadonlyArray<readonly [keyof MutationFields<"jobs.setLimits">, string, string]>
-
-const toTexts = ({ maxRunning, pausedUntil, rateLimit }: Limits) => ({
-  // JSON writes `Infinity` as `null`.
-  maxRunning: maxRunning === undefined ? "" : String(maxRunning ?? Infinity),
-  rateLimit: rateLimit === undefined ? "" : `${rateLimit.limit}/${rateLimit.windowMillis / 1000} seconds`,
-  pausedUntil: pausedUntil === undefined ? "" : new Date(pausedUntil).toISOString()
-})
-
-/** Sends only the fields that were edited, so that it does not undo what a handler has set meanwhile. */
-const LimitsForm = ({ canPause, limits, set }: {
-  readonly limits: Limits
-  readonly canPause: boolean
-  readonly set: SetFields<"jobs.setLimits" | "workflows.setLimits">
-}) => {
-  const texts = toTexts(limits)
-  const onInput = ({ currentTarget }: { readonly currentTarget: HTMLElement }) => {
-    const edited = [...currentTarget.querySelectorAll("input")].filter((input) => input.value !== input.defaultValue)
-    const changes = edited.map(({ name, value }) => [name, value.trim() || null])
-    set(changes.length === 0 ? undefined : Object.fromEntries(changes))
-  }
-  return (
-    <div class="fields" onInput={onInput}>
-      {FIELDS.filter(([name]) => canPause || name !== "pausedUntil").map(([name, title, example], index) => (
-        <label key={name}>
-          <span>{title}</span>
-          <input
-            type="text"
-            name={name}
-            placeholder={example}
-            defaultValue={texts[name]}
-            data-first={index === 0 ? "" : undefined}
-          />
-        </label>
-      ))}
-    </div>
-  )
-}

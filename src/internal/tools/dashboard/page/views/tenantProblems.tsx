@@ -1,6 +1,7 @@
 // The first card of the overview: what is wrong in the tenant. It has one row for each subject (the server, job type or
 // other object with problems), and collapses similar rows so that one cause does not hide the others.
 import type { ProblemsPage } from "../../queries/overview.ts"
+import { AdminText } from "../adminText.tsx"
 import { usePolled } from "../api.ts"
 import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"
 import { exact, plural } from "../format.ts"
@@ -87,7 +88,10 @@ const Row = ({ now, problems }: { readonly problems: Problems; readonly now: num
     <div class="problem-row">
       <span class="badges">{problems.map(({ _tag }) => <ProblemBadge key={_tag} tag={_tag} />)}</span>
       <div>
-        <SubjectLink subject={subject} /> <span class="muted">{description}</span>
+        <SubjectLink subject={subject} />{" "}
+        <span class="muted">
+          <AdminText text={description} />
+        </span>
         {failing?.job && [" ", <a key="job" href={jobUrl(toJobRef(failing.job))}>Show the failing job</a>]}
         {/* The store has no page that could say what to do. */}
         {subject._tag === "Store" ? <Remedy text={remedy} /> : null}
@@ -108,7 +112,11 @@ const DroppedCasts = ({ definition, isDescribed, problem }: {
   readonly isDescribed: boolean
 }) => (
   <>
-    {isDescribed ? null : <p class="muted">{problem.description}</p>}
+    {isDescribed ? null : (
+      <p class="muted">
+        <AdminText text={problem.description} />
+      </p>
+    )}
     <Remedy text={problem.remedy} />
     <MutationButton
       verb="Clear"

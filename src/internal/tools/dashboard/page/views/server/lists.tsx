@@ -3,7 +3,7 @@
 import type { HistoryRow } from "../../../../admin/servers/history.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Card, Count, Countdown, Disclosure, None, RelativeTime, Table, type Tone } from "../../components.tsx"
-import { duration, storedValue } from "../../format.ts"
+import { duration, interval, storedValue } from "../../format.ts"
 import { jobUrl, toJobRef } from "../../links.tsx"
 import { ACTIONS_COLUMN } from "../../mutationButton.tsx"
 import { ErrorLine } from "../../problems.tsx"
@@ -74,7 +74,7 @@ export const History = (props: SectionProps) => {
 const Recurrence = ({ recurrence }: Pick<ServerPage["timers"]["items"][number], "recurrence">) => {
   if (recurrence === undefined) return <None />
   if ("cron" in recurrence) return `${recurrence.cron} ${recurrence.timeZone}`
-  return `every ${recurrence.everyMillis / 1_000} s`
+  return `every ${interval(recurrence.everyMillis)}`
 }
 
 export const Timers = (props: SectionProps) => {
