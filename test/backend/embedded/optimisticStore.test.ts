@@ -2,7 +2,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { TestClock } from "effect/testing"
 import { OptimisticStore } from "../../../src/internal/backend/embedded/optimisticStore.ts"
-import { NO_WRITES } from "../../../src/internal/backend/embedded/pendingCommit.ts"
+import { NO_WRITES } from "../../../src/internal/backend/embedded/resolvedWrites.ts"
 import { VersionStore } from "../../../src/internal/backend/embedded/versionStore.ts"
 import { make, makeStore } from "../../../src/internal/backend/memory/memory.ts"
 import {

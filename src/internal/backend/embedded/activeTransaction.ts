@@ -11,7 +11,8 @@ import type * as Clock from "effect/Clock"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { ListNode } from "../../base/collections/linkedList.ts"
 import { ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
-import type { ObservedRange, ReadHistory, StringRange } from "./pendingCommit.ts"
+import type { ObservedRange, ReadHistory } from "./pendingCommit.ts"
+import type { StringRange } from "./stringRanges.ts"
 
 /** Maximum number of change sets that a transaction retains. Beyond it, every key counts as changed. */
 const MAX_MISSED_SETS = 256

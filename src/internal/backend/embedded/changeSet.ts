@@ -4,7 +4,8 @@
  * changed key.
  */
 import { lowerBound } from "../../base/collections/binarySearch.ts"
-import { overlaps, type ResolvedWrites, type StringRange } from "./pendingCommit.ts"
+import type { ResolvedWrites } from "./resolvedWrites.ts"
+import { overlaps, type StringRange } from "./stringRanges.ts"
 
 export interface ChangeSet {
   /** Changed keys, in ascending order. */

@@ -10,7 +10,7 @@
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { SingleKeyRange } from "../../base/encoding/singleKey.ts"
-import { containsKey, keyRange, type OptionalValue, overlaps, type StringRange } from "./pendingCommit.ts"
+import { containsKey, keyRange, type OptionalValue, overlaps, type StringRange } from "./stringRanges.ts"
 
 /** The writes of one accepted commit, which need not be durable yet. */
 export interface LoggedCommit {

@@ -12,7 +12,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { PREFIX_BYTES, PREFIX_TYPE_CODE, REMOVALS_KEY, USED_PREFIXES } from "../shared/directory.ts"
 import { removedError } from "../shared/errors.ts"
 import { type ChangeSet, intersects } from "./changeSet.ts"
-import { keyRange, type OptionalValue, type StringRange } from "./pendingCommit.ts"
+import { keyRange, type OptionalValue, type StringRange } from "./stringRanges.ts"
 
 /** The key that every removal writes. */
 export const REMOVALS = Bytes.toLatin1(REMOVALS_KEY)

@@ -46,22 +46,19 @@ import { ActiveTransaction } from "./activeTransaction.ts"
 import { ALL_KEYS, type ChangeSet, toChangeSet } from "./changeSet.ts"
 import { ConflictLog, toStringRange } from "./conflictLog.ts"
 import { Directories, REMOVALS } from "./directories.ts"
+import type { PendingCommit } from "./pendingCommit.ts"
+import { Rebase } from "./rebase.ts"
 import {
-  containsKey,
-  keyRange,
   mergeWrites,
   NO_WRITES,
-  type OptionalValue,
-  type PendingCommit,
   type ResolvedMutations,
   type ResolvedWrites,
   resolveMutations,
-  type StringRange,
   toVersionstamp
-} from "./pendingCommit.ts"
-import { Rebase } from "./rebase.ts"
+} from "./resolvedWrites.ts"
 import { BaseStoreBusy, type ExternalChanges, retryBusy, type SharedStore } from "./sharedStore.ts"
 import { invalidatedError, Snapshots } from "./snapshots.ts"
+import { containsKey, keyRange, type OptionalValue, type StringRange } from "./stringRanges.ts"
 import { type CurrentReader, VersionStore } from "./versionStore.ts"
 import { fireWatch, WatchRegistry } from "./watches.ts"
 

@@ -18,15 +18,9 @@
 import { SortedMap } from "../shared/sortedMap.ts"
 import { sameValue } from "../shared/values.ts"
 import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
-import {
-  overlaps,
-  type PendingCommit,
-  type ReadHistory,
-  type ResolvedWrites,
-  resolveMutations,
-  type StringRange,
-  validateReads
-} from "./pendingCommit.ts"
+import { type PendingCommit, type ReadHistory, validateReads } from "./pendingCommit.ts"
+import { type ResolvedWrites, resolveMutations } from "./resolvedWrites.ts"
+import { overlaps, type StringRange } from "./stringRanges.ts"
 import type { VersionStore } from "./versionStore.ts"
 
 /** A growing set of keys and ranges. */

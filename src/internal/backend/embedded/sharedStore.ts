@@ -11,7 +11,7 @@ import { isInstanceOf } from "../../base/diagnostics/safeInspection.ts"
 import { recognizeCopies } from "../../base/platform/acrossCopies.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
 import type { ChangeSet } from "./changeSet.ts"
-import type { StringRange } from "./pendingCommit.ts"
+import type { StringRange } from "./stringRanges.ts"
 
 export interface SharedStore {
   /**

@@ -26,16 +26,10 @@ import { LinkedList } from "../../base/collections/linkedList.ts"
 import type { Direction } from "../shared/sortedMap.ts"
 import type { ActiveTransaction } from "./activeTransaction.ts"
 import type { ChangeSet } from "./changeSet.ts"
-import {
-  type KvRow,
-  type ObservedRange,
-  type OptionalValue,
-  scannedRange,
-  type StringRange,
-  validateReads
-} from "./pendingCommit.ts"
+import { type ObservedRange, validateReads } from "./pendingCommit.ts"
 import type { Rebase } from "./rebase.ts"
 import { BaseStoreBusy } from "./sharedStore.ts"
+import { type KvRow, type OptionalValue, scannedRange, type StringRange } from "./stringRanges.ts"
 import { tooOldError, type VersionStore } from "./versionStore.ts"
 
 /** Time after a commit of another process for which more are expected. */

@@ -20,15 +20,15 @@ import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "../shared/errors.ts"
 import { type Direction, SortedMap } from "../shared/sortedMap.ts"
 import type { LoggedCommit } from "./conflictLog.ts"
+import type { ResolvedMutations } from "./resolvedWrites.ts"
 import {
   containsKey,
   type KvRow,
   type OptionalValue,
   overlaps,
-  type ResolvedMutations,
   type StringRange,
   subtractRanges
-} from "./pendingCommit.ts"
+} from "./stringRanges.ts"
 
 /** Reads the current values of the base store. */
 export interface CurrentReader {

@@ -17,7 +17,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { SortedMap } from "../shared/sortedMap.ts"
 import { sameValue } from "../shared/values.ts"
 import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
-import { keyRange, type OptionalValue, type StringRange } from "./pendingCommit.ts"
+import { keyRange, type OptionalValue, type StringRange } from "./stringRanges.ts"
 
 /** Maximum time for which a recheck blocks the event loop. One read takes a few microseconds. */
 const SLICE_MILLIS = 5

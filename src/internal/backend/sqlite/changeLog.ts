@@ -18,7 +18,7 @@
 import type { DatabaseSync, StatementSync } from "node:sqlite"
 import { isBytes } from "../../base/platform/realms.ts"
 import { ALL_KEYS, type ChangeSet } from "../embedded/changeSet.ts"
-import { keyRange, type StringRange } from "../embedded/pendingCommit.ts"
+import { keyRange, type StringRange } from "../embedded/stringRanges.ts"
 import { prepareArrayQuery } from "./kvTable.ts"
 
 /** Size of the retained rows. It covers about a tenth of a second at the highest commit rates. */

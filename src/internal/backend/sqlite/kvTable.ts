@@ -16,7 +16,7 @@
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { containsKey, overlaps, type StringRange, subtractRanges } from "../embedded/pendingCommit.ts"
+import { containsKey, overlaps, type StringRange, subtractRanges } from "../embedded/stringRanges.ts"
 import type { Direction } from "../shared/sortedMap.ts"
 
 /** Maximum number of rows that a clear deletes in its own commit, which takes a few milliseconds. */

@@ -13,7 +13,8 @@
 import { type CompactValue, fromCompact, toCompact } from "../../base/encoding/bytes.ts"
 import { CacheEntry, processBudget } from "../../base/memory/cacheBudget.ts"
 import type { ChangeSet } from "../embedded/changeSet.ts"
-import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
+import type { ResolvedWrites } from "../embedded/resolvedWrites.ts"
+import { containsKey, type OptionalValue } from "../embedded/stringRanges.ts"
 import { SortedMap } from "../shared/sortedMap.ts"
 
 /**

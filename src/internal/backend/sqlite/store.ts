@@ -46,14 +46,10 @@ import type { BackendError } from "../../../BackendError.ts"
 import { systemClock } from "../../base/platform/effectInternals.ts"
 import { ALL_KEYS, toChangeSet } from "../embedded/changeSet.ts"
 import { OptimisticStore } from "../embedded/optimisticStore.ts"
-import {
-  type KvRow,
-  mergeWrites,
-  type OptionalValue,
-  type PendingCommit,
-  type StringRange
-} from "../embedded/pendingCommit.ts"
+import type { PendingCommit } from "../embedded/pendingCommit.ts"
+import { mergeWrites } from "../embedded/resolvedWrites.ts"
 import { BaseStoreBusy, type ExternalChanges } from "../embedded/sharedStore.ts"
+import type { KvRow, OptionalValue, StringRange } from "../embedded/stringRanges.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import type { Direction } from "../shared/sortedMap.ts"
 import { ChangeDetector } from "./changeDetector.ts"

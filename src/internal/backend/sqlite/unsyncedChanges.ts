@@ -12,7 +12,7 @@
  * 2. Beyond `MAX_ENTRIES`, the entries are merged into one that covers all keys.
  */
 import { ALL_KEYS, intersects } from "../embedded/changeSet.ts"
-import type { StringRange } from "../embedded/pendingCommit.ts"
+import type { StringRange } from "../embedded/stringRanges.ts"
 import type { LoggedChanges } from "./changeLog.ts"
 
 const MAX_ENTRIES = 64

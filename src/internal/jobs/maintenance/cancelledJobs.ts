@@ -15,7 +15,8 @@ import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { getJobKeys, type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import { BatchBudget, type BatchCursor, runBatches } from "../storage/batchLimits.ts"
 import { CancelledJobs, clearStaleEntry, confirmsEntry, markChecked, readHintStatus } from "../storage/cancelHints.ts"
-import { indexKey, prefetchRows, tryLoad } from "../storage/indexes.ts"
+import { indexKey } from "../storage/indexes.ts"
+import { prefetchRows, tryLoad } from "../storage/load.ts"
 import { removeEnded } from "../storage/removal.ts"
 
 /** Returns the time from which `cleanCancelled` has work: 0 if the hints are in doubt, and `Infinity` if it has none. */

@@ -37,14 +37,8 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { Ended, type JobKeys, JobType } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import { hasEndedCancelled } from "../storage/cancelHints.ts"
-import {
-  findOldestDead,
-  type IndexEntry,
-  isCurrentIndexKey,
-  prefetchRows,
-  readEnded,
-  tryLoad
-} from "../storage/indexes.ts"
+import { findOldestDead, type IndexEntry, isCurrentIndexKey, readEnded } from "../storage/indexes.ts"
+import { prefetchRows, tryLoad } from "../storage/load.ts"
 import { readRetention } from "../storage/manifest.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { cleanCancelled } from "./cancelledJobs.ts"

@@ -8,7 +8,7 @@ import { constVoid } from "effect/Function"
 import type * as Tuple from "../../../Tuple.ts"
 import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import { BatchBudget, type BatchCursor, runBatches } from "../storage/batchLimits.ts"
-import { prefetchRows, tryLoad } from "../storage/indexes.ts"
+import { prefetchRows, tryLoad } from "../storage/load.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 import type { JobTypeRuntime } from "./typeRuntime.ts"
 

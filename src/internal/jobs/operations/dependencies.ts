@@ -14,7 +14,7 @@ import {
   sameElement,
   validateElement
 } from "../definition/model.ts"
-import { requireRow } from "../storage/indexes.ts"
+import { requireRow } from "../storage/load.ts"
 import { type ParentRef, readParents, readResult } from "../storage/parents.ts"
 
 /** Maximum number of parents of one job. A larger fan-in needs intermediate jobs. */

@@ -11,8 +11,8 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { oneAtATime } from "../../store/transaction/attempt/oneAtATime.ts"
 import { getJobKeys, type JobTypeModel, validateElement } from "../definition/model.ts"
-import { leasedKeys } from "../storage/indexes.ts"
 import { getFencingToken, type Job } from "../storage/job.ts"
+import { leasedKeys } from "../storage/load.ts"
 import type { AddOptions } from "./operations.ts"
 
 type Operation<A, E> = Effect.Effect<A, E, Transaction>

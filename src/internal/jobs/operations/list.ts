@@ -35,16 +35,9 @@ import { BatchBudget } from "../storage/batchLimits.ts"
 import { countCancelled, hasEndedCancelled } from "../storage/cancelHints.ts"
 import { sumTransitions } from "../storage/counts.ts"
 import { countDelayed } from "../storage/delayCounts.ts"
-import {
-  indexesOf,
-  isCurrentIndexKey,
-  isWaiting,
-  prefetchData,
-  prefetchRows,
-  readEnded,
-  tryLoad
-} from "../storage/indexes.ts"
+import { indexesOf, isCurrentIndexKey, isWaiting, readEnded } from "../storage/indexes.ts"
 import { readLeases } from "../storage/leaseRecords.ts"
+import { prefetchData, prefetchRows, tryLoad } from "../storage/load.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { decodeRow, JobRows, readData, type StoredJobRow } from "../storage/row.ts"
 import { forbiddingAdd } from "./countedTypes.ts"

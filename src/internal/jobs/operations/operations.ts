@@ -63,6 +63,7 @@ import { isIgnoredFailure } from "../storage/failureEvents.ts"
 import * as Indexes from "../storage/indexes.ts"
 import { getFencingToken, type Job, makeJob, trackLocalCompletion } from "../storage/job.ts"
 import { checkKey } from "../storage/limits.ts"
+import { loadLeased, loadWithoutLease, requireRow, tryLoad } from "../storage/load.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { hasEnded } from "../storage/parents.ts"
@@ -250,7 +251,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   }
   // If only the existence of the job matters, a worker that changes its row must not make this add conflict.
   const conflictsOn = ifExists === "error" || ifExists === "ignore" ? "existence" : "row"
-  const rowAtStart = yield* Indexes.loadWithoutLease(jobScope, id, conflictsOn)
+  const rowAtStart = yield* loadWithoutLease(jobScope, id, conflictsOn)
   const isReplaced = ifExists === "replaceIfEnded" && rowAtStart !== undefined && hasEnded(rowAtStart.state)
   const isNew = rowAtStart === undefined || isReplaced
   // The parents are the jobs in the option `dependsOn`.
@@ -260,7 +261,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   const order = isQueuedNow ? yield* currentOrder(jobScope.tx) : undefined
   // Another fiber of this transaction may have added the job during the reads.
   const isWritten = jobScope.tx.hasSet(jobScope.keys.job(id))
-  const row = isWritten ? yield* Indexes.loadWithoutLease(jobScope, id, "row") : rowAtStart
+  const row = isWritten ? yield* loadWithoutLease(jobScope, id, "row") : rowAtStart
   if (row === undefined || isReplaced) {
     if (row !== undefined) yield* Effect.andThen(Removal.removeJob(jobScope, id, row), recordRequeue(jobScope, id))
     const trace = traceToStore(jobScope.tx, currentTraceContext(context))
@@ -318,7 +319,7 @@ export const addEncoded = (
 export const remove = jobOperation(Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element) {
   const { keys, model, tx } = jobScope
   yield* checkId(model, id)
-  const row = yield* Indexes.tryLoad(jobScope, id)
+  const row = yield* tryLoad(jobScope, id)
   if (row === undefined) return yield* new JobNotFound({ type: model.type, id })
   if (row !== "unreadable") return yield* Removal.removeJob(jobScope, id, row)
   const bytes = yield* tx.get(keys.job(id))
@@ -340,7 +341,7 @@ export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: T
   const scheduledAt = yield* parseTimeOption(jobScope.model, "scheduledAt", options.scheduledAt, jobScope.tx.timeMillis)
   const data = yield* encodeOptional(jobScope, id, options.data)
   const onEnd = options.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, options.onEnd, data)
-  const row = yield* Indexes.requireRow(jobScope, id)
+  const row = yield* requireRow(jobScope, id)
   // Without new data, this is a requeue: the job repeats its earlier work.
   if (data === undefined) yield* refuseIfDeadTooLong(jobScope, id, row)
   expectWorker(jobScope.tx.keyspace, jobScope.model.type)
@@ -350,7 +351,7 @@ export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: T
 /** Changes the priority or concurrency key of a pending job. Returns whether the job was pending. */
 export const move = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element, input: AddOptions) {
   const options = yield* requireOptions(jobScope.model, ["priority", "concurrencyKey"], input)
-  const row = yield* Indexes.requireRow(jobScope, id)
+  const row = yield* requireRow(jobScope, id)
   const { concurrencyKey, priority } = yield* checkBasicOptions(jobScope.model, {
     priority: options.priority ?? row.priority,
     concurrencyKey: "concurrencyKey" in options ? options.concurrencyKey : row.concurrencyKey
@@ -377,7 +378,7 @@ export const REQUEUE_RULES = { force: Options.optional(Options.boolean, false) }
 /** Returns a dead job to pending and resets its attempts. Returns whether it has done so. */
 export const requeue = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element, input?: RequeueOptions) {
   const { force } = yield* parseOptions(jobScope.model, REQUEUE_RULES, input)
-  const row = yield* Indexes.requireRow(jobScope, id)
+  const row = yield* requireRow(jobScope, id)
   if (row.state !== "dead") return false
   if (!force) yield* refuseIfDeadTooLong(jobScope, id, row)
   return yield* StateMachine.requeue(jobScope, id, row)
@@ -394,11 +395,11 @@ export const cancel = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tup
   const { model } = jobScope
   const { kind } = labelsOfType(model.type)
   if (kind !== "job") return yield* invalidOption(model, "type", CANCEL_ALTERNATIVES[kind])
-  return yield* StateMachine.cancel(jobScope, id, yield* Indexes.requireRow(jobScope, id))
+  return yield* StateMachine.cancel(jobScope, id, yield* requireRow(jobScope, id))
 }))
 
 export const getState = jobOperation((jobScope, id: Tuple.Element) =>
-  Effect.map(Indexes.requireRow(jobScope, id), (row) => row.state)
+  Effect.map(requireRow(jobScope, id), (row) => row.state)
 )
 
 const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<any, UndecodableData> =>
@@ -408,7 +409,7 @@ const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): 
   )
 
 export const getData = jobOperation((jobScope, id: Tuple.Element) =>
-  Effect.flatMap(Indexes.requireRow(jobScope, id), (row) => readDecoded(jobScope, id, row))
+  Effect.flatMap(requireRow(jobScope, id), (row) => readDecoded(jobScope, id, row))
 )
 
 /** A job whose lease has been verified, with its stored row and fencing token. */
@@ -429,7 +430,7 @@ const leaseOperation = <Args extends ReadonlyArray<unknown>, A, E>(
       const problem = "must be a job of this type that was returned by accept or passed to a handler"
       return Effect.orDie(invalidOption(jobScope.model, "job", problem))
     }
-    const leased = Indexes.loadLeased(jobScope, job.id, token)
+    const leased = loadLeased(jobScope, job.id, token)
     return Effect.flatMap(leased, (row) => use({ ...jobScope, job, row, token }, ...args))
   })
 

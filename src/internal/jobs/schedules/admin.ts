@@ -11,7 +11,7 @@ import type { InvalidOption } from "../definition/errors.ts"
 import { SchedulesWatch } from "../definition/layout.ts"
 import { jobOperation, type JobScope, validateElement } from "../definition/model.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
-import { tryLoad } from "../storage/indexes.ts"
+import { tryLoad } from "../storage/load.ts"
 import { type Row, Schedules } from "../storage/scheduleRow.ts"
 import { findRefusal, findRisk } from "./backfill.ts"
 

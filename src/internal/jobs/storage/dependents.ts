@@ -39,7 +39,8 @@ import { currentOrder } from "./commitOrder.ts"
 import { type JobEnding, sendContinuation } from "./continuations.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
-import { isWaiting, loadWithoutLease, tryLoad, writeJob } from "./indexes.ts"
+import { isWaiting, writeJob } from "./indexes.ts"
+import { loadWithoutLease, tryLoad } from "./load.ts"
 import { type ParentFailure, toParentFailure } from "./parentFailure.ts"
 import {
   deadOutcome,

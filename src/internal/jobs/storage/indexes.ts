@@ -1,5 +1,5 @@
 /**
- * Loads and writes the rows of jobs, and keeps their indexes consistent with them. Workers and the cleanup find jobs
+ * Writes the rows of jobs, and keeps their indexes consistent with them. Workers and the cleanup find jobs
  * only through these indexes, so a pending job without an entry would never run. An entry is derived from the row alone
  * (`indexKey`), and only `writeJob` creates it:
  *
@@ -15,14 +15,12 @@
  *    fencing token, is named by a lease record (the row with its heartbeat, which several jobs can share:
  *    `leaseRecords.ts`), and is counted in the running count of its concurrency key. A finished or dead job is in the
  *    `ended` index.
- * 2. Every write by a lease owner first reads the row and compares the fencing token. An owner that has lost
- *    the lease writes nothing.
- * 3. Whatever can take a job out of the state `running` uses `writeJobAndResumeKey`. Claims no longer visit a
+ * 2. Whatever can take a job out of the state `running` uses `writeJobAndResumeKey`. Claims no longer visit a
  *    concurrency key that is at its limit until it is resumed, so its other jobs would otherwise keep waiting.
- * 4. An index entry is an orphan if its job row is missing or implies a different entry. The transaction that finds an
+ * 3. An index entry is an orphan if its job row is missing or implies a different entry. The transaction that finds an
  *    orphan clears it and updates the counters as if a job had left the entry's state. Orphans result only from damaged
  *    rows and their removal.
- * 5. Three keys exist only to wake the processes that watch them. "pending" is notified when a job enters the queue,
+ * 4. Three keys exist only to wake the processes that watch them. "pending" is notified when a job enters the queue,
  *    "changed" when a job's state or data changes, and "revoked" when a lease is revoked.
  */
 import * as Effect from "effect/Effect"
@@ -33,9 +31,7 @@ import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { readExistence } from "../../store/transaction/reads/existence.ts"
 import { recordChange } from "../../store/watches/keyWatcher.ts"
-import { damagedRowError, Halt, JobNotFound } from "../definition/errors.ts"
 import {
   DeadActions,
   Ended,
@@ -50,7 +46,7 @@ import {
   type State,
   Waiting
 } from "../definition/layout.ts"
-import { checkId, elementToMapKey, type JobScope, sameConcurrencyKey } from "../definition/model.ts"
+import { elementToMapKey, type JobScope, sameConcurrencyKey } from "../definition/model.ts"
 import { CancelledJobs, updateCancelHints } from "./cancelHints.ts"
 import { isPlaceholder, stampEntry } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -58,99 +54,7 @@ import { countScheduled, WaitingJobCount } from "./delayCounts.ts"
 import { FailingJobs } from "./failingJobs.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
 import * as ReadyKeys from "./readyKeys.ts"
-import { chunkKeys, JobRows, sizeOf, type StoredJobRow, writeRow } from "./row.ts"
-
-/**
- * Loads a job's row, and the lease record that the end of its run deletes. Returns `"unreadable"` for a damaged row, so that bulk
- * operations can skip the job without modifying it.
- */
-export const tryLoad = (
-  { keys, tx }: JobScope,
-  id: Tuple.Element
-): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
-  Effect.flatMapEager(tx.get(keys.job(id)), (bytes): Effect.Effect<StoredJobRow | undefined | "unreadable"> => {
-    if (bytes === undefined) return Effect.undefined
-    const row = JobRows.value.decode(bytes)
-    if (row === undefined) return Effect.succeed("unreadable" as const)
-    return hasOwnLease(row.token)
-      ? Effect.mapEager(leaseRecords(tx).load(keys, ownLease(id)), () => row)
-      : Effect.succeed(row)
-  })
-
-/** Prefetches the rows of jobs that will be loaded one by one. This saves round trips to a remote store. */
-export const prefetchRows = ({ keys, tx }: JobScope, ids: () => ReadonlyArray<Tuple.Element>): Effect.Effect<void> =>
-  tx.prefetch(() => ids().map((id) => keys.job(id)))
-
-/** Returns the keys that a lease owner's operation reads. Without a token, the job is taken to have its own lease record. */
-export const leasedKeys = (keys: JobKeys, id: Tuple.Element, token?: Uint8Array): ReadonlyArray<Uint8Array> =>
-  token === undefined || hasOwnLease(token) ? [keys.job(id), keys.ownLease(id)] : [keys.job(id)]
-
-/**
- * Prefetches the rows of jobs, and then the separately stored large data of as many as fit in `maxBytes`. That should be
- * the amount at which the caller stops reading, because each further job costs a round trip.
- */
-export const prefetchData = (
-  jobScope: JobScope,
-  ids: () => ReadonlyArray<Tuple.Element>,
-  maxBytes: number
-): Effect.Effect<void> => {
-  const { keys, tx } = jobScope
-  if (!tx.keyspace.backend.isRemote) return Effect.void
-  const all = ids()
-  return Effect.flatMap(allReads(all.map((id) => tx.getCommitted(keys.job(id)))), (rows) => {
-    let bytesLeft = tx.pageSize(maxBytes)
-    return tx.prefetch(() =>
-      rows.flatMap((bytes, index) => {
-        const body = bytes && JobRows.value.decode(bytes)?.body
-        if (body === undefined) return []
-        bytesLeft -= sizeOf(body)
-        return bytesLeft < 0 ? [] : chunkKeys(keys, all[index]!, body)
-      })
-    )
-  })
-}
-
-/** Loads the row of a job that the caller asked for by id. A damaged row is a defect. */
-export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined> =>
-  Effect.flatMapEager(
-    tryLoad(jobScope, id),
-    (row) => row === "unreadable" ? Effect.die(damagedRowError(jobScope.model.type, id)) : Effect.succeed(row)
-  )
-
-/**
- * Like `load`, for a caller that does not end the job's run, and so needs no conflict with the renewals of its lease. With
- * `"existence"`, the caller conflicts only with the job's removal, and must depend on nothing in the row.
- */
-export const loadWithoutLease = ({ keys, model, tx }: JobScope, id: Tuple.Element, dependsOn: "existence" | "row") =>
-  Effect.flatMapEager(dependsOn === "row" ? tx.get(keys.job(id)) : readExistence(tx, keys.job(id)), (bytes) => {
-    const row = bytes && JobRows.value.decode(bytes)
-    return bytes !== undefined && row === undefined ? Effect.die(damagedRowError(model.type, id)) : Effect.succeed(row)
-  })
-
-/** Like `loadWithoutLease`, for an id that has not been validated and a job that must exist. */
-export const requireRow = (jobScope: JobScope, id: Tuple.Element) =>
-  Effect.filterOrFail(
-    Effect.andThen(checkId(jobScope.model, id), loadWithoutLease(jobScope, id, "row")),
-    (row) => row !== undefined,
-    () => new JobNotFound({ type: jobScope.model.type, id })
-  )
-
-/** Returns whether the job is running under the given fencing token. */
-export const isLeasedWith = (row: StoredJobRow | undefined | "unreadable", token: Uint8Array): row is StoredJobRow => {
-  if (typeof row !== "object" || row.state !== "running") return false
-  return row.token !== undefined && Tuple.equalsBytes(row.token, token)
-}
-
-/** Loads a job's row, or fails with `Halt` if the job is not running under the given fencing token. */
-export const loadLeased = (
-  jobScope: JobScope,
-  id: Tuple.Element,
-  token: Uint8Array
-): Effect.Effect<StoredJobRow, Halt> =>
-  Effect.flatMapEager(
-    tryLoad(jobScope, id),
-    (row) => isLeasedWith(row, token) ? Effect.succeed(row) : Effect.fail(new Halt({ type: jobScope.model.type, id }))
-  )
+import { JobRows, type StoredJobRow, writeRow } from "./row.ts"
 
 /** Counts the start or the end of a run with a concurrency key. */
 export const countRun = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element | undefined, change: 1 | -1): void => {
@@ -345,7 +249,7 @@ export const writeJob = (
   if (before !== undefined && before.revision !== after?.revision) notifyChange(tx, keys, id)
 }
 
-/** Calls `writeJob`. If the job was running, also lets claims visit its concurrency key again (invariant 3). */
+/** Calls `writeJob`. If the job was running, also lets claims visit its concurrency key again (invariant 2). */
 export const writeJobAndResumeKey = (
   jobScope: JobScope,
   id: Tuple.Element,

@@ -9,7 +9,7 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { genericJobScope, type JobScope } from "../definition/model.ts"
-import { tryLoad } from "./indexes.ts"
+import { tryLoad } from "./load.ts"
 import { digestOfId, MAX_COPIED_RESULT_BYTES, Outcomes, ResultReaders } from "./parents.ts"
 import type { StoredJobRow } from "./row.ts"
 

@@ -9,7 +9,7 @@ import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import type { JobScope } from "../definition/model.ts"
 import { BatchBudget } from "./batchLimits.ts"
-import { tryLoad } from "./indexes.ts"
+import { tryLoad } from "./load.ts"
 import type { StoredJobRow } from "./row.ts"
 
 /**

@@ -20,7 +20,7 @@ import * as Value from "../../store/table/value.ts"
 import { type DependentsId, ID, JobType, type State } from "../definition/layout.ts"
 import { genericJobScope, type JobScope } from "../definition/model.ts"
 import type { JobEnding } from "./continuations.ts"
-import { tryLoad } from "./indexes.ts"
+import { tryLoad } from "./load.ts"
 import { readData, type StoredJobRow } from "./row.ts"
 
 /**

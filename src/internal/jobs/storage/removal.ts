@@ -18,17 +18,10 @@ import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { clearParentLinks, propagateOutcome, resolveDependentsOfDamaged } from "./dependents.ts"
 import { FailingJobs } from "./failingJobs.ts"
-import {
-  clearOrphan,
-  countRun,
-  isCurrentIndexKey,
-  notifyChange,
-  tryLoad,
-  writeJob,
-  writeJobAndResumeKey
-} from "./indexes.ts"
+import { clearOrphan, countRun, isCurrentIndexKey, notifyChange, writeJob, writeJobAndResumeKey } from "./indexes.ts"
 import { checkResultReaders, hasLargeResult } from "./largeResults.ts"
 import { removeFromLeases } from "./leaseRecords.ts"
+import { tryLoad } from "./load.ts"
 import { countOnCommit } from "./metrics.ts"
 import { hasEnded } from "./parents.ts"
 import { resumeAfterRun } from "./readyKeys.ts"

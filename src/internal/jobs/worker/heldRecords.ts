@@ -11,7 +11,6 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { elementToMapKey, type JobScope } from "../definition/model.ts"
-import { isLeasedWith } from "../storage/indexes.ts"
 import {
   abandonedLease,
   coversRun,
@@ -20,6 +19,7 @@ import {
   leaseRecords,
   Leases
 } from "../storage/leaseRecords.ts"
+import { isLeasedWith } from "../storage/load.ts"
 import { JobRows, type StoredJobRow } from "../storage/row.ts"
 
 /** A job that this worker runs, with the fencing token that it got for this attempt. */

@@ -12,7 +12,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { checkMessage } from "../core/client/enqueue.ts"
+import { checkMessage } from "../core/client/outgoingMessage.ts"
 import type { Ticket } from "../core/client/pendingCall.ts"
 import { inSendSpan } from "../core/client/sendSpan.ts"
 import type { CallMethod, SendTerms } from "../definition/model.ts"

@@ -17,7 +17,8 @@ import type { CastError } from "../../definition/types/api.ts"
 import { ServerKeys } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
 import { encodeTuid } from "../../storage/tuid.ts"
-import { encodeCasts, enqueueCasts, getSendMetadata } from "./enqueue.ts"
+import { enqueueCasts } from "./enqueue.ts"
+import { encodeCasts, getSendMetadata } from "./outgoingMessage.ts"
 import { inSendSpan } from "./sendSpan.ts"
 
 /** Validates casts and enqueues them in one transaction. */

@@ -39,7 +39,7 @@ import * as Replies from "../replies/replyCodec.ts"
 import { awaitResult } from "./awaitResult.ts"
 import { encodeOrigin, monitorCall } from "./callCycles.ts"
 import { type CancelSignal, eitherSignal, withCancellation } from "./cancellation.ts"
-import type { CheckedMessage } from "./enqueue.ts"
+import type { CheckedMessage } from "./outgoingMessage.ts"
 import { findCrash } from "./recentCrashes.ts"
 
 /**

@@ -41,7 +41,7 @@ import type { TransactionOptions } from "../../../store/transaction/retries/tran
 import { ImpureTransaction } from "../../../store/transaction/strictMode.ts"
 import { QueueFull, type ServerKilled } from "../../definition/errors/errors.ts"
 import { serverIdentity } from "../../storage/layout.ts"
-import type { CheckedMessage } from "../client/enqueue.ts"
+import type { CheckedMessage } from "../client/outgoingMessage.ts"
 import type { Ticket } from "../client/pendingCall.ts"
 import { HandlerCrash } from "../handlers/invoke.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"

@@ -24,14 +24,14 @@ import type { MessageKind } from "../../definition/model.ts"
 import type { PriorityError } from "../../definition/types/api.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import * as Clients from "../client/client.ts"
+import { enqueueCasts } from "../client/enqueue.ts"
 import {
   type CheckedMessage,
   checkMessage,
   currentSendMetadata,
   encodeMessage,
-  enqueueCasts,
   roundTripPayload
-} from "../client/enqueue.ts"
+} from "../client/outgoingMessage.ts"
 import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "../client/pendingCall.ts"
 import { deliverQueued, enqueueAndAwaitReply } from "../client/queuedCall.ts"
 import { inSendSpan } from "../client/sendSpan.ts"

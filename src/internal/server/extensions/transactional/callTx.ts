@@ -42,7 +42,12 @@ import { exclusiveSection } from "../../../store/transaction/attempt/exclusiveSe
 import { leaveBody, refuseBody } from "../../../store/transaction/bodyGuard.ts"
 import { abortBody, SPLIT_ADVICE } from "../../../store/transaction/failures.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
-import { type CheckedMessage, checkMessage, identifyMessage, roundTripPayload } from "../../core/client/enqueue.ts"
+import {
+  type CheckedMessage,
+  checkMessage,
+  identifyMessage,
+  roundTripPayload
+} from "../../core/client/outgoingMessage.ts"
 import { inSendSpan } from "../../core/client/sendSpan.ts"
 import { calleeStateErrors, isRejectedState } from "../../core/handlers/backpressure.ts"
 import type { HandlerCrash } from "../../core/handlers/invoke.ts"

@@ -19,7 +19,7 @@ import { DEAD_TOO_LONG_PROBLEM, isDeadTooLong } from "../../../jobs/operations/l
 import * as Listing from "../../../jobs/operations/list.ts"
 import * as Operations from "../../../jobs/operations/operations.ts"
 import { hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
-import { tryLoad } from "../../../jobs/storage/indexes.ts"
+import { tryLoad } from "../../../jobs/storage/load.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { JobRows, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
