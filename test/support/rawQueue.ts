@@ -25,7 +25,7 @@ export const takeRaw = Effect.fnUntraced(function*(queue: DgenQueue.DgenQueue, l
     keys.onRemove(tx, message)
     yield* releaseTimer(tx, keys, message)
   }
-  if (items.length > 0) yield* keys.afterConsume(tx)
+  if (items.length > 0) yield* keys.clearUnusedRows(tx)
   return items.map(({ attempts, message, stamp }) => ({
     id: formatStamp(stamp),
     attempts,

@@ -115,7 +115,7 @@ const takeOutMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys
   // A sender that resends the message's idempotency key must no longer find it queued.
   keys.onRemove(tx, item.message)
   // A server without a state has no consumer that would delete the counters of its empty queue.
-  yield* keys.afterConsume(tx)
+  yield* keys.clearUnusedRows(tx)
   return id ?? formatStamp(item.stamp)
 })
 

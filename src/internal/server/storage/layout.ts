@@ -203,10 +203,10 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   /**
-   * Runs after messages have left the queue unhandled, as when they expire. A server without a state may never run, so
+   * Call this after messages have left the queue unhandled, as when they expire. A server without a state may never run, so
    * this deletes the rows that would otherwise stay: the counters of its empty queue, and its unused `agenda` row.
    */
-  afterConsume(tx: Attempt): Effect.Effect<void> {
+  clearUnusedRows(tx: Attempt): Effect.Effect<void> {
     tx.contendFor(this, "write")
     return Effect.flatMap(
       tx.get(this.header),

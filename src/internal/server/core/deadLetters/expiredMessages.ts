@@ -140,7 +140,7 @@ export const withdrawAfterDeadline = Effect.fnUntraced(function*(
     const { deadLetter } = dropped
     if (deadLetter !== undefined) tx.onCommit.push(() => logWithdrawn(server, deadLetter))
     signalKey(tx.keyspace, tx, item.keys[0]!)
-    yield* keys.afterConsume(tx)
+    yield* keys.clearUnusedRows(tx)
   })
   // After a failure, the server still drops the message when it reaches it.
   yield* Effect.ignore(runTransaction(tenant, withdraw))
