@@ -41,7 +41,7 @@ import type { ProjectionOperations } from "./projections.ts"
 import type { PurgeMethod } from "./purge.ts"
 import type { IndexOperations, QueryOperations } from "./queries.ts"
 import type { UnlessGeneric } from "./stateKeys.ts"
-import type { ActionServer, HostedMessages } from "./transactional.ts"
+import type { ActionBrand, HostedMessages } from "./transactional.ts"
 
 /** `Members`, unless the union `Declared` is empty. Code that is generic in `Declared` can use the members. */
 type IfSome<Declared, Members, Otherwise = unknown> = UnlessGeneric<
@@ -455,7 +455,7 @@ interface ActionOperations<Name extends string, State, M, A, Tuid> {
   readonly action: <T extends keyof A & string>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.ActionPayload<A[T]>>
-  ) => ActionRequest<ActionServer<Name, M, A, T>>
+  ) => ActionRequest<ActionBrand<Name, M, A, T>>
   /**
    * Provides the action handlers, which can require any services. Each receives `(payload, context)`, where the context
    * has `id` and `tuid`. For an ordinary action it also has the committed `state`, and for a durable action `attempt`

@@ -62,6 +62,6 @@ type CallTxFunction<M, Tuid> = <T extends keyof M & string>(
  * definition's name. If the definition has transactional calls, a durable action also gets `OnlyDurableActions`, which
  * the handlers of those calls require of every action that they return.
  */
-export type ActionServer<Name extends string, M, A, T> = [TransactionalTag<M>] extends [never] ? Name
+export type ActionBrand<Name extends string, M, A, T> = [TransactionalTag<M>] extends [never] ? Name
   : T extends DurableTag<A> ? Name & OnlyDurableActions
   : Name
