@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"
 import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { vi } from "vitest"
-import { ProcessHeartbeat } from "../../../src/internal/store/processes/processHeartbeat.ts"
+import { ProcessRecordKeeper } from "../../../src/internal/store/processes/processRecord.ts"
 import { MIN_HIT_STREAK } from "../../../src/internal/store/transaction/reads/speculation.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { serverKeys } from "../../server/support.ts"
@@ -200,7 +200,7 @@ describe("Tenant.transact with a speculative read", () => {
   itFrozen("interrupting a transaction with a speculative read does not wait for the store", function*() {
     // The first write would start a sweep in the background, whose reads could also wait for the lock.
     yield* Effect.acquireRelease(
-      Effect.sync(() => vi.spyOn(ProcessHeartbeat.prototype, "sweepIfDue").mockImplementation(() => {})),
+      Effect.sync(() => vi.spyOn(ProcessRecordKeeper.prototype, "sweepIfDue").mockImplementation(() => {})),
       (spy) => Effect.sync(() => spy.mockRestore())
     )
     const { local, schema } = yield* withKey

@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Duration, Effect, Exit, Scope } from "effect"
 import { Backend, Tenant, Tuple } from "effect-dgen"
 import { readRenewal } from "../../../src/internal/store/processes/backendHeartbeat.ts"
-import { isGone } from "../../../src/internal/store/processes/processHeartbeat.ts"
+import { isGone } from "../../../src/internal/store/processes/processRecord.ts"
 import { Process, Records, ReplyWatch, Roles } from "../../../src/internal/store/processes/processTables.ts"
 import { readWorkers, withRole } from "../../../src/internal/store/processes/registry.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
@@ -20,9 +20,9 @@ const workers = (type: string) => backgroundStep((tx) => readWorkers(tx, type))
 
 /** Makes the layer sweep, as it would `hours` from now. */
 const sweep = (hours = 0) =>
-  Effect.flatMap(CurrentTenant, ({ heartbeat }) =>
+  Effect.flatMap(CurrentTenant, ({ processRecord }) =>
     Effect.clockWith((clock) => {
-      heartbeat.sweepIfDue(clock.currentTimeMillisUnsafe() + hours * HOUR)
+      processRecord.sweepIfDue(clock.currentTimeMillisUnsafe() + hours * HOUR)
       return Effect.sleep(100)
     }))
 
@@ -43,7 +43,7 @@ const hasKey = (instance: Uint8Array) => backgroundStep((tx) => ReplyWatch.in(tx
 const otherProcess = Effect.flatMap(
   controlledProcess,
   (process) =>
-    Effect.map(process.run(CurrentTenant), ({ heartbeat, instance }) => ({ ...process, heartbeat, instance }))
+    Effect.map(process.run(CurrentTenant), ({ processRecord, instance }) => ({ ...process, processRecord, instance }))
 )
 
 race("sweeps delete the keys of a process only after the longest call timeout, also behind a full page", function*() {
@@ -62,7 +62,7 @@ const PASTS = {
   ),
   "a new heartbeat id": Effect.flatMap(
     Effect.andThen(startWorker("mail"), CurrentTenant),
-    ({ gate, heartbeat }) => heartbeat.shared.withdraw(Effect.fail(gate.refusal))
+    ({ gate, processRecord }) => processRecord.heartbeat.withdraw(Effect.fail(gate.refusal))
   ),
   "the deletion of its keys and roles": Effect.flatMap(
     Effect.andThen(startWorker("mail"), CurrentTenant),
@@ -111,28 +111,28 @@ race("the only role of a process ends with its component, or with its failed sta
 })
 
 race("a heartbeat no longer renews the roles that a closed layer has failed to delete", function*() {
-  const { fail, heartbeat: { shared }, run, stop } = yield* otherProcess
+  const { fail, processRecord: { heartbeat }, run, stop } = yield* otherProcess
   const user = { onNewId: () => {} }
   yield* Effect.acquireRelease(
-    Effect.map(Effect.context(), (context) => shared.attach(user, context)),
-    () => shared.detach(user)
+    Effect.map(Effect.context(), (context) => heartbeat.attach(user, context)),
+    () => heartbeat.detach(user)
   )
-  const { id } = shared
+  const { id } = heartbeat
   yield* Effect.all([
     run(startWorker("mail")),
     fail("DiskFull", clearing("registry")),
     stop,
     Effect.sleep("65 seconds")
   ])
-  const isRenewed = (heartbeat: string) =>
-    Effect.map(backgroundStep((tx) => readRenewal(tx, bytes(heartbeat))), Number.isFinite)
-  assert.deepStrictEqual(yield* Effect.forEach([id, shared.id], isRenewed), [false, true])
+  const isRenewed = (heartbeatId: string) =>
+    Effect.map(backgroundStep((tx) => readRenewal(tx, bytes(heartbeatId))), Number.isFinite)
+  assert.deepStrictEqual(yield* Effect.forEach([id, heartbeat.id], isRenewed), [false, true])
 })
 
 race("a caller renews its record before its first reply, and again after a restore", function*() {
-  const { heartbeat, instance, run } = yield* otherProcess
+  const { processRecord, instance, run } = yield* otherProcess
   const { restore } = yield* Effect.andThen(age(48, instance), backUp)
-  const call = run(backgroundStep((tx) => Effect.sync(() => heartbeat.renewIfDue(tx))))
+  const call = run(backgroundStep((tx) => Effect.sync(() => processRecord.renewIfDue(tx))))
   for (const hours of [0, 1]) {
     yield* Effect.andThen(call, sweep(hours))
     assert.isTrue(yield* Effect.tap(hasKey(instance), restore))
@@ -140,15 +140,15 @@ race("a caller renews its record before its first reply, and again after a resto
 })
 
 race("a closing layer keeps its record for a commit marker that is created meanwhile, until its release", function*() {
-  const { heartbeat, hold, instance, run, stop } = yield* otherProcess
-  const renew = backgroundStep((tx) => Effect.sync(() => heartbeat.renew(tx)))
+  const { processRecord, hold, instance, run, stop } = yield* otherProcess
+  const renew = backgroundStep((tx) => Effect.sync(() => processRecord.renew(tx)))
   const hasKeys = Effect.delay(backgroundStep((tx) => Process.has(tx, [instance])), 100)
   const deletion = yield* Effect.andThen(run(renew), hold(clearing()))
   yield* Effect.andThen(Effect.forkChild(stop), deletion.reached)
-  heartbeat.onMarkerAcquired()
+  processRecord.onMarkerAcquired()
   yield* Effect.andThen(renew, deletion.release)
   assert.isTrue(yield* hasKeys)
-  heartbeat.onMarkerReleased()
+  processRecord.onMarkerReleased()
   assert.isFalse(yield* hasKeys)
 })
 
@@ -159,12 +159,12 @@ race("a layer keeps its keys when it releases a commit marker", function*() {
 })
 
 race("a layer that is rarely polled names a new heartbeat id without a poll, even if a renewal fails", function*() {
-  const { fail, heartbeat: { shared }, run } = yield* otherProcess
+  const { fail, processRecord: { heartbeat }, run } = yield* otherProcess
   const { backend, gate } = yield* Effect.andThen(run(startWorker("mail")), run(CurrentTenant))
   pollingTenants(backend).count += 1_000_000
-  yield* Effect.andThen(fail("DiskFull", "registry"), shared.withdraw(Effect.fail(gate.refusal)))
+  yield* Effect.andThen(fail("DiskFull", "registry"), heartbeat.withdraw(Effect.fail(gate.refusal)))
   const [worker] = yield* Effect.delay(workers("mail"), "65 seconds")
-  assert.strictEqual(text(worker!.record!.heartbeat), shared.id)
+  assert.strictEqual(text(worker!.record!.heartbeat), heartbeat.id)
 })
 
 race("a worker is found at the end of a full page of roles, and one without a record is not", function*() {
@@ -236,12 +236,12 @@ race("sweeps continue after a clock was set back, and beside an id that is too l
 })
 
 race("a closed layer keeps the keys of a commit in flight when another commit ends, but lets them expire", function*() {
-  const { heartbeat, instance, run, stop } = yield* otherProcess
+  const { processRecord, instance, run, stop } = yield* otherProcess
   yield* run(startWorker("mail"))
-  heartbeat.onMarkerAcquired()
-  heartbeat.onMarkerAcquired()
+  processRecord.onMarkerAcquired()
+  processRecord.onMarkerAcquired()
   yield* Effect.andThen(stop, age("no record", instance))
-  heartbeat.onMarkerReleased()
+  processRecord.onMarkerReleased()
   assert.isTrue(yield* Effect.delay(hasKey(instance), 100))
   assert.notProperty(yield* backgroundStep((tx) => Records.in(tx.prefix, [instance]).get(tx, [])), "heartbeat")
 })
@@ -256,22 +256,22 @@ race("a renewal that arrives after its layer has closed restores no role", funct
 
 for (const hasRole of [true, false]) {
   race(`a layer ${hasRole ? "with" : "without"} a role closes although its deletion gets no answer`, function*() {
-    const { heartbeat, hold, run, stop } = yield* otherProcess
+    const { processRecord, hold, run, stop } = yield* otherProcess
     if (hasRole) yield* run(startWorker("mail"))
-    else yield* run(backgroundStep((tx) => Effect.sync(() => heartbeat.renew(tx))))
-    const { id } = heartbeat.shared
+    else yield* run(backgroundStep((tx) => Effect.sync(() => processRecord.renew(tx))))
+    const { id } = processRecord.heartbeat
     const deletion = yield* hold(clearing())
     const closing = yield* Effect.forkDetach(stop)
     yield* Effect.andThen(deletion.reached, Effect.sleep("10 seconds"))
     assert.isDefined(closing.pollUnsafe())
-    if (hasRole) assert.notStrictEqual(heartbeat.shared.id, id, "the heartbeat would keep the role alive")
+    if (hasRole) assert.notStrictEqual(processRecord.heartbeat.id, id, "the heartbeat would keep the role alive")
   })
 }
 
 race("a layer closes although its sweep gets no answer, and does not try that sweep again", function*() {
-  const [crashed, { heartbeat, hold, run, stop }] = [bytes("crashed"), yield* otherProcess]
+  const [crashed, { processRecord, hold, run, stop }] = [bytes("crashed"), yield* otherProcess]
   const deletion = yield* Effect.andThen(age(26, crashed), hold(clearing(crashed)))
-  yield* Effect.andThen(run(backgroundStep((tx) => Effect.sync(() => heartbeat.renew(tx)))), deletion.reached)
+  yield* Effect.andThen(run(backgroundStep((tx) => Effect.sync(() => processRecord.renew(tx)))), deletion.reached)
   const [elapsed] = yield* Effect.timed(stop)
   assert.isBelow(Duration.toMillis(elapsed), 2_000)
   // The new record makes the sweep conflict.

@@ -4,7 +4,7 @@ import { Clock, Effect, Fiber, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { Members } from "../../../src/internal/server/hosting/membership.ts"
 import { emptyValues, readActivity, writeActivity } from "../../../src/internal/store/monitoring/activityRows.ts"
-import { readRegistered, sweepRoles } from "../../../src/internal/store/processes/processHeartbeat.ts"
+import { readRegistered, sweepRoles } from "../../../src/internal/store/processes/processRecord.ts"
 import { Records } from "../../../src/internal/store/processes/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { openLayer } from "../../jobs/support.ts"
@@ -23,16 +23,20 @@ const listedWorkers = Effect.map(
 
 /** Makes the record of this process two days old, and returns the effect that renews it. */
 const fallSilent = Effect.gen(function*() {
-  const { heartbeat } = yield* CurrentTenant
+  const { processRecord } = yield* CurrentTenant
   const renewedMillis = (yield* Clock.currentTimeMillis) - 48 * 3_600_000
   const record = Records.value.encode({ hostname: "", pid: 1, startedMillis: renewedMillis, renewedMillis })
-  yield* backgroundStep((tx) => Effect.sync(() => tx.set(heartbeat.key, record)))
-  return { renew: backgroundStep((tx) => Effect.sync(() => heartbeat.write(tx))) }
+  yield* backgroundStep((tx) => Effect.sync(() => tx.set(processRecord.key, record)))
+  return { renew: backgroundStep((tx) => Effect.sync(() => processRecord.write(tx))) }
 })
 
 const sweeps = {
   roles: backgroundStep(sweepRoles),
-  keys: Effect.zipWith(CurrentTenant, Clock.currentTimeMillis, ({ heartbeat }, now) => heartbeat.sweepIfDue(now))
+  keys: Effect.zipWith(
+    CurrentTenant,
+    Clock.currentTimeMillis,
+    ({ processRecord }, now) => processRecord.sweepIfDue(now)
+  )
 }
 
 race("a silent process that returns while its roles are swept stays listed", function*() {
@@ -43,9 +47,9 @@ race("a silent process that returns while its roles are swept stays listed", fun
 })
 
 race("a silent process that returns while its keys are swept keeps them", function*() {
-  const { heartbeat } = yield* CurrentTenant
+  const { processRecord } = yield* CurrentTenant
   yield* overtake(sweeps.keys, (yield* fallSilent).renew)
-  assert.isDefined(yield* backgroundStep((tx) => tx.get(heartbeat.key)))
+  assert.isDefined(yield* backgroundStep((tx) => tx.get(processRecord.key)))
 })
 
 race("a worker that starts while the end of another one is recorded stays listed", function*() {

@@ -42,10 +42,10 @@ describe("late commits", () => {
           late.delivery = inOrder(["late"])
           return yield* Effect.context<Tenant.Tenant>()
         }).pipe(onTenant(late.backend, "closed"))
-        const { heartbeat } = Context.get(context, CurrentTenant)
+        const { processRecord } = Context.get(context, CurrentTenant)
         const readRecord = Effect.flatMap(
           late.backend.begin,
-          (driver) => Effect.ensuring(driver.get(heartbeat.key), Effect.sync(() => driver.close()))
+          (driver) => Effect.ensuring(driver.get(processRecord.key), Effect.sync(() => driver.close()))
         )
         const body = Effect.andThen(late.arrive, Effect.orDie(readRecord))
         assert.isDefined(yield* Effect.provideContext(Tenant.transact(body), context))

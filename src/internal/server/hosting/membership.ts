@@ -40,7 +40,7 @@ import { isBytes } from "../../base/platform/realms.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { type BackendHeartbeat, type HeartbeatUser, readSequence } from "../../store/processes/backendHeartbeat.ts"
-import { isGone } from "../../store/processes/processHeartbeat.ts"
+import { isGone } from "../../store/processes/processRecord.ts"
 import { failedKey } from "../../store/processes/registry.ts"
 import * as Key from "../../store/table/key.ts"
 import { INSTANCE_ID_BYTES } from "../../store/table/limits.ts"
@@ -130,7 +130,7 @@ export class Membership implements HeartbeatUser {
 
   private constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
-    this.#heartbeat = tenant.heartbeat.shared
+    this.#heartbeat = tenant.processRecord.heartbeat
     this.#selfId = Bytes.toLatin1(tenant.instance)
     this.#members = Members.in(tenant.prefix, [])
     this.#versionKey = MembershipVersion.in(tenant.prefix, []).prefix

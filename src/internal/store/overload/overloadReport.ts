@@ -144,7 +144,7 @@ const replaceRow = (tenant: TenantRuntime, name: Subject, startedMillis: number 
     const { begin, end } = Tuple.range([], prefix)
     tx.clearRange(begin, end)
     if (startedMillis === undefined) return
-    tenant.heartbeat.renew(tx)
+    tenant.processRecord.renew(tx)
     tx.set(Tuple.pack([startedMillis, Math.floor(tx.timeMillis)], prefix), new Uint8Array(0))
   }
   const target = { ...tenant, commitMarkers: undefined }

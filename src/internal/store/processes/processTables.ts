@@ -1,7 +1,7 @@
 /**
  * Declares the rows that belong to a running process: its signs of life, what it runs, and the replies that wait for
  * it. A "process" in these keys is one `Tenant.layer`. Most rows lie under its id, so that another process can delete
- * them together after a crash (`processHeartbeat.ts`).
+ * them together after a crash (`processRecord.ts`).
  */
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"

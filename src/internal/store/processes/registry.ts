@@ -7,7 +7,7 @@
  * it.
  *
  * A crashed process cannot delete its roles. So a layer also stores a _process record_, with the id of the heartbeat
- * that its process rewrites periodically. `processHeartbeat.ts` deletes the roles of the layers that have closed, or
+ * that its process rewrites periodically. `processRecord.ts` deletes the roles of the layers that have closed, or
  * whose heartbeat has expired. A _renewal_ is a background transaction that brings a layer's stored rows up to date.
  *
  * Owner: the tenant layer. Its first role attaches it to the heartbeat.
@@ -37,7 +37,7 @@ import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import { type Transaction, withAttempt } from "../transaction/service.ts"
 import { PollGate, pollingTenants } from "../watches/pollGate.ts"
 import { type HeartbeatUser, RENEWAL_MILLIS } from "./backendHeartbeat.ts"
-import { hasLostRoles, readRegistered, type Registered, sweepRoles } from "./processHeartbeat.ts"
+import { hasLostRoles, readRegistered, type Registered, sweepRoles } from "./processRecord.ts"
 import { Roles } from "./processTables.ts"
 
 /** The delay before a renewal. A layer that is closing can end all its roles in that time, and then needs none. */
@@ -97,8 +97,8 @@ class Registration implements HeartbeatUser {
   /** Adds a role until the scope closes, and returns the effect that stores it. */
   add(role: Role): Effect.Effect<Effect.Effect<void, never, Transaction>, never, Scope.Scope> {
     return Effect.uninterruptible(Effect.gen({ self: this }, function*() {
-      const { heartbeat } = this.#tenant
-      const isFirst = !heartbeat.hasRoles
+      const { processRecord } = this.#tenant
+      const isFirst = !processRecord.hasRoles
       if (isFirst) yield* this.#attachToHeartbeat()
       const key = Tuple.pack(role, this.#layerPrefix)
       const id = Bytes.toLatin1(key)
@@ -106,8 +106,8 @@ class Registration implements HeartbeatUser {
       state.count++
       yield* Effect.addFinalizer(() => Effect.sync(() => this.#release(role, id)))
       const write = (tx: Attempt) => {
-        const heartbeatId = heartbeat.shared.id
-        heartbeat.write(tx)
+        const heartbeatId = processRecord.heartbeat.id
+        processRecord.write(tx)
         tx.set(key, EMPTY)
         tx.onCommit.push(() => {
           state.isStored = true
@@ -141,13 +141,13 @@ class Registration implements HeartbeatUser {
   }
 
   #attachToHeartbeat(): Effect.Effect<unknown> {
-    const { backend, context, heartbeat, recovery, scope } = this.#tenant
-    heartbeat.hasRoles = true
-    heartbeat.shared.attach(this, context)
+    const { backend, context, processRecord, recovery, scope } = this.#tenant
+    processRecord.hasRoles = true
+    processRecord.heartbeat.attach(this, context)
     pollingTenants(backend).count++
     const detach = Effect.suspend(() => {
       pollingTenants(backend).count--
-      return heartbeat.shared.detach(this)
+      return processRecord.heartbeat.detach(this)
     })
     return Effect.andThen(
       Scope.addFinalizer(scope, Effect.provideContext(detach, context)),
@@ -191,21 +191,22 @@ class Registration implements HeartbeatUser {
       })
     }
     return Effect.map(tx.get(Bytes.fromLatin1(first)), (stored) => {
-      const { heartbeat } = this.#tenant
-      const isCurrent = this.#changes === this.#writtenChanges && this.#writtenHeartbeatId === heartbeat.shared.id
+      const { processRecord } = this.#tenant
+      const isCurrent = this.#changes === this.#writtenChanges &&
+        this.#writtenHeartbeatId === processRecord.heartbeat.id
       const isStored = stored !== undefined && [...this.#roles.values()].every((role) => role.isStored)
       if (!isStored || !isCurrent) this.#writeAll(tx)
-      tx.onCommit.push(() => heartbeat.sweepIfDue(tx.timeMillis))
+      tx.onCommit.push(() => processRecord.sweepIfDue(tx.timeMillis))
     })
   }
 
   #writeAll(tx: Attempt): void {
     const changes = this.#changes
-    const heartbeatId = this.#tenant.heartbeat.shared.id
+    const heartbeatId = this.#tenant.processRecord.heartbeat.id
     // The conflict keeps this from deleting a role that a concurrent transaction stores.
     tx.addReadConflict({ begin: this.#layerPrefix, end: Ranges.endOf(this.#layerPrefix) })
     tx.clearRange(this.#layerPrefix, Ranges.endOf(this.#layerPrefix))
-    if (this.#roles.size > 0) this.#tenant.heartbeat.write(tx)
+    if (this.#roles.size > 0) this.#tenant.processRecord.write(tx)
     for (const [id, role] of this.#roles) {
       tx.set(Bytes.fromLatin1(id), EMPTY)
       tx.onCommit.push(() => {

@@ -9,7 +9,7 @@ import type { KeyedTasks } from "../../base/runtime/coalescer.ts"
 import type { EnqueueBatcher } from "../messaging/enqueueBatcher.ts"
 import type { PendingReplies } from "../messaging/pendingReplies.ts"
 import type { WaitingRequests } from "../overload/waitingRequests.ts"
-import type { ProcessHeartbeat } from "../processes/processHeartbeat.ts"
+import type { ProcessRecordKeeper } from "../processes/processRecord.ts"
 import type { Readiness } from "../processes/readiness.ts"
 import type { Recovery } from "../transaction/recovery.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
@@ -44,7 +44,8 @@ export interface TenantRuntime extends TransactionTarget {
   readonly keyWatcher: KeyWatcher
   /** Says whether this layer may start work. */
   readonly gate: WorkGate
-  readonly heartbeat: ProcessHeartbeat
+  /** Renews the row that shows this layer to be alive. */
+  readonly processRecord: ProcessRecordKeeper
   /** Notices that the process keeps losing queries, which makes `Tenant.ping` fail. */
   readonly readiness: Readiness
   /** Brings the layer up to date after a restore or a failover, or stops it if its tenant is gone. */

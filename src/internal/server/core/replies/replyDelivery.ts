@@ -17,7 +17,7 @@ import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Caller } from "../../../queue/envelope.ts"
 import { CurrentPendingReplies, writeReply } from "../../../store/messaging/pendingReplies.ts"
-import { CurrentProcessHeartbeat } from "../../../store/processes/processHeartbeat.ts"
+import { CurrentProcessRecordKeeper } from "../../../store/processes/processRecord.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { RangeRead } from "../../../store/transaction/reads/reads.ts"
 import { scheduleMarkerExpiry } from "../../storage/agenda/markerExpiry.ts"
@@ -63,7 +63,7 @@ export const markDirectCallDeferred = (tx: Attempt, keys: ServerKeys, caller: Ca
 }
 
 const writeMarker = (tx: Attempt, keys: ServerKeys, caller: Caller, value: Uint8Array): void => {
-  Context.get(tx.keyspace.services, CurrentProcessHeartbeat)?.renewIfDue(tx)
+  Context.get(tx.keyspace.services, CurrentProcessRecordKeeper)?.renewIfDue(tx)
   tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), value)
 }
 

@@ -111,7 +111,7 @@ export class CommitMarker {
 }
 
 /** The row that holds the tenant layer's last sign of life. It is written together with each new marker. */
-interface HeartbeatSource {
+interface ProcessRecordRow {
   readonly key: Uint8Array
   readonly encode: (timeMillis: number) => Uint8Array
   readonly onWritten: (timeMillis: number, epoch: number) => void
@@ -142,12 +142,12 @@ export class CommitMarkerPool {
   /** The commits that interrupted transactions have left in flight. They must end before a marker is given out. */
   readonly #interruptedCommits = new Set<Fiber.Fiber<unknown>>()
   readonly #prefix: Uint8Array
-  readonly #heartbeat: HeartbeatSource
+  readonly #processRecord: ProcessRecordRow
   #nextIndex = 0
 
-  constructor(prefix: Uint8Array, heartbeat: HeartbeatSource) {
+  constructor(prefix: Uint8Array, processRecord: ProcessRecordRow) {
     this.#prefix = prefix
-    this.#heartbeat = heartbeat
+    this.#processRecord = processRecord
   }
 
   /**
@@ -173,10 +173,10 @@ export class CommitMarkerPool {
       const marker = this.#free.pop() ?? this.#makeMarker()
       const { epoch } = store.backend.timeline
       const isFresh = () => {
-        const maxAgeMillis = this.#heartbeat.hasRoles ? Infinity : MARKER_REFRESH_MILLIS
-        return now - marker.writtenMillis < maxAgeMillis && marker.epoch === epoch && !this.#heartbeat.isClosed
+        const maxAgeMillis = this.#processRecord.hasRoles ? Infinity : MARKER_REFRESH_MILLIS
+        return now - marker.writtenMillis < maxAgeMillis && marker.epoch === epoch && !this.#processRecord.isClosed
       }
-      this.#heartbeat.onMarkerAcquired()
+      this.#processRecord.onMarkerAcquired()
       const release = () => {
         marker.interruptedCommit = undefined
         const hooks = marker.onUnknownResult.splice(0)
@@ -186,7 +186,7 @@ export class CommitMarkerPool {
           return
         }
         if (isFresh()) this.#free.push(marker)
-        this.#heartbeat.onMarkerReleased()
+        this.#processRecord.onMarkerReleased()
       }
       setFinalizer(() => {
         const commit = marker.interruptedCommit
@@ -204,9 +204,9 @@ export class CommitMarkerPool {
       if (isFresh()) return use(marker)
       const rows = [
         { op: "set", key: marker.key, value: new Uint8Array(0) },
-        { op: "set", key: this.#heartbeat.key, value: this.#heartbeat.encode(now) }
+        { op: "set", key: this.#processRecord.key, value: this.#processRecord.encode(now) }
       ] as const
-      const onWritten = () => this.#heartbeat.onWritten(now, epoch)
+      const onWritten = () => this.#processRecord.onWritten(now, epoch)
       // The read conflict rejects a delayed duplicate, which would overwrite the marker while it is in use.
       const created = commitWithRetries(store, clock, rows, [singleKeyRange(marker.key)], onWritten)
       return Effect.flatMap(created, () => {
@@ -229,7 +229,8 @@ export class CommitMarkerPool {
       if (this.#inDoubt.length === 0) return Effect.void
       if (this.#deletion === undefined || this.#deletion.pollUnsafe() !== undefined) {
         const clears = this.#inDoubt.slice(0, MAX_DELETIONS).map(({ key }) => ({ op: "clear" as const, key }))
-        const release = () => this.#inDoubt.splice(0, clears.length).forEach(() => this.#heartbeat.onMarkerReleased())
+        const release = () =>
+          this.#inDoubt.splice(0, clears.length).forEach(() => this.#processRecord.onMarkerReleased())
         this.#deletion = runForkClean(context)(commitWithRetries({ backend }, clock, clears, [], release))
       }
       return Fiber.join(this.#deletion)

@@ -135,15 +135,15 @@ const removeIfExpired = (tx: Attempt, instance: Uint8Array): Effect.Effect<void>
   })
 }
 
-/** The `ProcessHeartbeat` of the current transaction's tenant layer. */
-export const CurrentProcessHeartbeat = optionalReference<ProcessHeartbeat>("tenant/ProcessHeartbeat")
+/** The `ProcessRecordKeeper` of the current transaction's tenant layer. */
+export const CurrentProcessRecordKeeper = optionalReference<ProcessRecordKeeper>("tenant/ProcessRecordKeeper")
 
 /** Renews the record of one tenant layer, sweeps for expired layers, and deletes the layer's keys when it closes. */
-export class ProcessHeartbeat {
+export class ProcessRecordKeeper {
   /** The key of the record. */
   readonly key: Uint8Array
   /** The periodic heartbeat that all tenant layers of this backend layer share (invariant 3). */
-  readonly shared: Heartbeat.BackendHeartbeat
+  readonly heartbeat: Heartbeat.BackendHeartbeat
   /** Whether the layer may have roles in the store. */
   hasRoles = false
   readonly #keyspace: Keyspace & { readonly commitMarkers: undefined }
@@ -163,7 +163,7 @@ export class ProcessHeartbeat {
 
   constructor(keyspace: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
     this.#context = context
-    this.shared = Heartbeat.BackendHeartbeat.of(keyspace.backend, context)
+    this.heartbeat = Heartbeat.BackendHeartbeat.of(keyspace.backend, context)
     // The sweep and the final deletion are idempotent, so they need no commit marker. A marker would also leave a key
     // under the prefix that is being deleted.
     this.#keyspace = { ...keyspace, commitMarkers: undefined }
@@ -176,7 +176,7 @@ export class ProcessHeartbeat {
   encode(renewedMillis: number): Uint8Array {
     const record = { ...identifyProcess(), startedMillis: this.#startedMillis, renewedMillis }
     const namesHeartbeat = this.hasRoles && !this.#isClosed
-    return Records.value.encode(namesHeartbeat ? { ...record, heartbeat: Bytes.fromLatin1(this.shared.id) } : record)
+    return Records.value.encode(namesHeartbeat ? { ...record, heartbeat: Bytes.fromLatin1(this.heartbeat.id) } : record)
   }
 
   /** Writes the record, without causing a sweep. */
@@ -252,7 +252,7 @@ export class ProcessHeartbeat {
           Fiber.interrupt(sweep)
         )
       return this.hasRoles
-        ? this.shared.withdraw(deletion)
+        ? this.heartbeat.withdraw(deletion)
         : awaitStoreDuringShutdown(this.#keyspace.backend, Effect.ignore(deletion))
     })
   }
