@@ -163,7 +163,7 @@ const RULES = {
  * `execute` and the other operations can fail with a `BackendError`. Effect's signatures cannot declare it, so test for
  * it with `BackendError.isBackendError` in a handler of all errors. There are two cases:
  *
- * - The store is fenced for a migration, closed or corrupt, or the tenant was removed. The error says nothing about the
+ * - The store is closed, corrupt or being migrated, or the tenant was removed. The error says nothing about the
  *   execution, which may still succeed.
  * - The process is overloaded. The reason is `TooManyRequests`, and the operation has had no effect.
  *
@@ -599,7 +599,7 @@ export const interruptTx = (
   }))
 
 /**
- * Fences a transaction that an activity runs itself: it commits only while this process has the execution's lease. Without
+ * Lets a transaction that an activity runs itself commit only while this process has the execution's lease. Without
  * the check, a process that was frozen can go on writing after another one has taken over.
  *
  * Fails with `Jobs.Halt` if the lease has ended, or if the fiber has outlived its activity. A run without a lease records

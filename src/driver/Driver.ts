@@ -12,7 +12,7 @@ import {
   checkOrWriteFormatMarker,
   hasFormatMarker,
   requireMarker,
-  requireNoFence
+  requireNoFormatFence
 } from "../internal/backend/shared/formatMarker.ts"
 import { LocalNotifier } from "../internal/backend/shared/localNotifier.ts"
 import { StoreTimeline } from "../internal/backend/shared/timeline.ts"
@@ -90,7 +90,7 @@ export const make = (options: Options): Service =>
     ...options,
     begin: Effect.map(options.begin, requireMarker),
     processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
-    directory: makeDirectory(Effect.map(options.begin, requireNoFence)),
+    directory: makeDirectory(Effect.map(options.begin, requireNoFormatFence)),
     notifier: new LocalNotifier(),
     timeline: options.timeline ?? new StoreTimeline()
   })

@@ -1,4 +1,7 @@
-/** The fences on FoundationDB, whose transactions do not read their format marker. Frozen time keeps the caches valid. */
+/**
+ * The format fences on FoundationDB, whose transactions do not read their format marker. Frozen time keeps the caches
+ * valid.
+ */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { Backend, Tenant } from "effect-dgen"
@@ -12,7 +15,7 @@ import { bytes, commit, get, outcome, put, text, withDriver, write } from "../..
 import { freezeTime } from "../../support/frozenTime.ts"
 import { read, retrying } from "../../support/timeline.ts"
 import { escape } from "../../system/format/dump.ts"
-import { markerFence, STORE_MARKER } from "../../system/format/fences.ts"
+import { markerFence, STORE_MARKER } from "../../system/format/formatFences.ts"
 import { behaviour, Hosted, hostedCall, Mail } from "../operations.ts"
 import { fakeLayer, makeFake, settings } from "./fake.ts"
 import { startCluster } from "./throwawayCluster.ts"

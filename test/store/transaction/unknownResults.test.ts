@@ -180,7 +180,7 @@ test("a layer stops if its tenant is removed before it has a commit marker", fun
 })
 
 test(
-  "a commit in doubt is fenced, however many transactions have waited for the fence of an earlier one",
+  "a commit in doubt is blocked, however many transactions have waited for the blocking of an earlier one",
   function*(late) {
     const delays = [100, 1_000]
     const { run } = yield* processOn(

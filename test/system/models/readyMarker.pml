@@ -23,7 +23,7 @@
  * WITHOUT_LATE_HAND_OVER violates assertion: a local commit ends after its host has stopped.
  * WITHOUT_REFUSED_HAND_OVER violates assertion: a server that did not fit in the run queue moves before the scan.
  * WITHOUT_UNKNOWN_DELIVERY violates assertion: a local commit with an unknown result notifies no host.
- * WITHOUT_FENCE violates assertion: that commit arrives after the turn that its notification has caused.
+ * WITHOUT_LATE_COMMIT_BLOCK violates assertion: that commit arrives after the turn that its notification has caused.
  * WITHOUT_MARKER_RESET violates assertion: a server returns to a host that takes its marker for an old one.
  * WITHOUT_PERIODIC_SCAN violates drains: the only host that was notified crashes unnoticed.
  */
@@ -80,7 +80,7 @@ inline handle() { assert(state == seenState); state++ }
 inline append(entry) { hosts[0].unread = (hosts[0].life == OPEN -> APPENDED(0, entry) : 0); hosts[1].unread = APPENDED(1, entry) }
 
 /* The start of a transaction: `store/transaction/retries/commitMarkers.ts` (withMarker, #deleteInDoubt). */
-#ifdef WITHOUT_FENCE
+#ifdef WITHOUT_LATE_COMMIT_BLOCK
 #define BEGIN skip
 #else
 #define BEGIN hasLateCommit = hasLateCommit && me != 0

@@ -23,7 +23,7 @@
  * WITHOUT_TOKEN_REMOVAL violates assertion: a cached run continues after another run that has not suspended.
  * WITHOUT_STEP_READ violates assertion: the charge is repeated after an unknown result.
  * WITHOUT_MARKER_DELETION violates assertion: a charge that was given up is applied, and recorded as declined.
- * WITHOUT_FENCE violates assertion: a charge that was cancelled is applied, and recorded as declined.
+ * WITHOUT_LATE_COMMIT_BLOCK violates assertion: a charge that was cancelled is applied, and recorded as declined.
  * WITHOUT_ATTEMPT_COUNT violates assertion: a late commit succeeds, and the writes that were staged after it are dropped.
  */
 #ifndef FAULTS
@@ -146,8 +146,8 @@ attempt:
       commits[LATE].state = 0
 #endif
       isInDoubt[me] = false; goto attempt
-    :: isInDoubt[me] && kind == CHARGE -> /* The activity cancels its call and repeats it: `workflows/run/lease.ts` (fence). */
-#ifndef WITHOUT_FENCE
+    :: isInDoubt[me] && kind == CHARGE -> /* The activity cancels its call and repeats it: `workflows/run/lease.ts` (blockLateCommit). */
+#ifndef WITHOUT_LATE_COMMIT_BLOCK
       if :: owner == me -> WRITE(JOB_ROW) :: else fi
 #endif
       isInDoubt[me] = false; goto attempt

@@ -5,7 +5,7 @@ import { Backend, type BackendError, DgenServer, MemoryBackend, Tenant, Tuple } 
 import { Conformance, Driver } from "effect-dgen/driver"
 import { interceptCommits } from "../../support/commits.ts"
 import { commit, get, outcome, put, text, withDriver } from "../../support/driver.ts"
-import { markerFence, STORE_MARKER } from "../../system/format/fences.ts"
+import { markerFence, STORE_MARKER } from "../../system/format/formatFences.ts"
 import * as ArrayBackend from "./arrayBackend.ts"
 
 const allTests = [...Conformance.tests, ...Conformance.sharedStoreTests]

@@ -4,8 +4,9 @@
  * bindings can open the same directories.
  *
  * That implementation knows nothing of this library's stored format. So each tenant also gets a _marker_, a row with
- * its format version. Before a later library migrates a directory, it _fences_ it by changing that version. The
- * operations here check the markers, or an old process could create or remove a tenant in the middle of a migration.
+ * its format version. Before a later library migrates a directory, it sets a _format fence_ by changing that version.
+ * The operations here check the markers, or an old process could create or remove a tenant in the middle of a
+ * migration.
  *
  * 1. Opening is idempotent, so a commit with an unknown result is retried. A retried removal finds no directory if the
  *    earlier attempt was applied. `remove` therefore returns true if any attempt found the directory.
@@ -15,7 +16,8 @@
  *    restore it would give the prefix of a lost directory to another path. A lost directory cannot be told from a
  *    removed one, so it is not created again for a `Tenant.layer` that is still running.
  * 4. A tenant's directory and format marker are created in one transaction, which checks the markers of the store and of
- *    all enclosing directories with read conflicts. A migration that has fenced one of them therefore finds every tenant.
+ *    all enclosing directories with read conflicts. A migration that sets the format fence on one of them therefore
+ *    finds every tenant.
  */
 import * as Effect from "effect/Effect"
 import type { Directory } from "../../../Backend.ts"
@@ -27,7 +29,7 @@ import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { isError } from "../../base/platform/realms.ts"
 import { RESERVED_PREFIX, toPrefix } from "../shared/directory.ts"
 import { backendError } from "../shared/errors.ts"
-import { checkFence, checkFirstRow, makeMarker, markerOf, REMOVED_TENANT } from "../shared/formatMarker.ts"
+import { checkFirstRow, checkFormatFence, makeMarker, markerOf, REMOVED_TENANT } from "../shared/formatMarker.ts"
 import { retryIdempotent } from "../shared/retries.ts"
 import { isFdbError, toBackendError } from "./errors.ts"
 import { allAfterSettled, type FdbDirectory, type FdbTransaction } from "./fdbModule.ts"
@@ -60,7 +62,7 @@ interface DirectoryAttempt {
 }
 
 /** Rejects if the marker under `prefix` has another format version, and conflicts with a later change of it. */
-const requireNoFence = (
+const requireNoFormatFence = (
   transaction: FdbTransaction,
   subject: string,
   prefix: Uint8Array | undefined
@@ -68,7 +70,7 @@ const requireNoFence = (
   if (prefix === undefined) return Promise.resolve()
   transaction.addReadConflictRange(prefix, keyAfter(prefix))
   return transaction.snapshot().get(prefix).then((marker) => {
-    const mismatch = checkFence(subject, marker)
+    const mismatch = checkFormatFence(subject, marker)
     if (mismatch !== undefined) throw mismatch
   })
 }
@@ -82,7 +84,7 @@ const runTransaction = <A>(
     session.run(() => operation().catch((cause: unknown) => Promise.reject(toDirectoryError(path, cause))), "read")
   const runAttempt = Effect.fnUntraced(function*(transaction: FdbTransaction) {
     const attempt = { fdb: session.fdb, transaction, run }
-    yield* run(() => requireNoFence(transaction, "The store", RESERVED_PREFIX))
+    yield* run(() => requireNoFormatFence(transaction, "The store", RESERVED_PREFIX))
     const value = yield* use(attempt, path)
     yield* session.run(() => transaction.rawCommit(), "commit")
     return value
@@ -119,7 +121,10 @@ const createDirectories = Effect.fnUntraced(function*({ fdb, run, transaction }:
   }
 })
 
-/** Returns the marker of a directory in this format. An empty directory gets one, unless an enclosing one is fenced. */
+/**
+ * Returns the marker of a directory in this format. An empty directory gets one, unless an enclosing one has a format
+ * fence.
+ */
 const checkOrWriteMarker = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: Path, prefix: Uint8Array) {
   const { fdb, run, transaction } = attempt
   // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
@@ -137,7 +142,9 @@ const checkOrWriteMarker = Effect.fnUntraced(function*(attempt: DirectoryAttempt
   for (let length = 1; length < path.length; length++) {
     const enclosing = path.slice(0, length)
     const directory = yield* createOrOpen(attempt, enclosing)
-    yield* run(() => requireNoFence(transaction, `The directory ${JSON.stringify(enclosing)}`, prefixOf(directory)))
+    yield* run(() =>
+      requireNoFormatFence(transaction, `The directory ${JSON.stringify(enclosing)}`, prefixOf(directory))
+    )
   }
   const marker = makeMarker()
   transaction.set(prefix, marker)
@@ -186,13 +193,16 @@ const prepareSessionFor = Effect.fnUntraced(function*(
   return prefix
 })
 
-/** Rejects if an existing directory or a descendant is fenced. All are read concurrently, to stay within the time limit. */
-const requireNoFenceInTree = (attempt: DirectoryAttempt, path: Path): Promise<unknown> => {
+/**
+ * Rejects if an existing directory or a descendant has a format fence. All are read concurrently, to stay within the
+ * time limit.
+ */
+const requireNoFormatFenceInTree = (attempt: DirectoryAttempt, path: Path): Promise<unknown> => {
   const { fdb, transaction } = attempt
   const own = fdb.directory.createOrOpen(transaction, path)
-    .then((directory) => requireNoFence(transaction, REMOVED_TENANT, prefixOf(directory)))
+    .then((directory) => requireNoFormatFence(transaction, REMOVED_TENANT, prefixOf(directory)))
   const nested = listChildren(attempt, path)
-    .then((names) => allAfterSettled(names.map((name) => requireNoFenceInTree(attempt, [...path, name]))))
+    .then((names) => allAfterSettled(names.map((name) => requireNoFormatFenceInTree(attempt, [...path, name]))))
   return allAfterSettled<unknown>([own, nested])
 }
 
@@ -222,7 +232,7 @@ export const make = (session: FoundationDbSession): Directory => ({
     const remove = Effect.fnUntraced(function*(attempt: DirectoryAttempt) {
       const { fdb, run, transaction } = attempt
       if (!(yield* exists(attempt, path))) return session.restoreDetector.forget(path)
-      yield* run(() => requireNoFenceInTree(attempt, path))
+      yield* run(() => requireNoFormatFenceInTree(attempt, path))
       session.restoreDetector.forget(path)
       yield* run(() => fdb.directory.removeIfExists(transaction, path))
       changeMetadataVersion(fdb, transaction)

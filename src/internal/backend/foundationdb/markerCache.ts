@@ -2,12 +2,12 @@
  * Checks that a transaction's tenant still exists in this library's format, which a key called its _format marker_
  * shows. The result is cached, because reading that key each time would send all transactions of a tenant to the same
  * storage servers. The cache is validated by FoundationDB's _metadata version_, a key that the cluster sends with every
- * read version, so that reading it needs no storage server. A _fence_ is a migration's change of the marker.
+ * read version, so that reading it needs no storage server. A _format fence_ is a migration's change of the marker.
  *
  * Owner: the backend layer's session.
  *
- * 1. A removal, a fence and `fdbrestore` change the metadata version. A marker that was valid at a metadata version is
- *    therefore valid in every later snapshot with that version.
+ * 1. A removal, a format fence and `fdbrestore` change the metadata version. A marker that was valid at a metadata
+ *    version is therefore valid in every later snapshot with that version.
  * 2. Only valid markers are remembered, because the creation of a tenant does not change the metadata version.
  * 3. A change after the snapshot is caught by the commit's read conflict on the marker. There is none on the metadata
  *    version, so the removal of one tenant aborts no transaction of another.

@@ -29,8 +29,8 @@ const MIN_SERVER_VERSION = 140_000
 /** Refuses a standby, and a server that is configured as read-only. */
 export const requirePrimary = async (connection: Connection): Promise<void> => {
   const [row] = await connection.query(`SELECT pg_is_in_recovery(), ${IS_SET_READ_ONLY_SQL}`)
-  const [isStandby, isFenced] = row!
-  if (isStandby !== "t" && isFenced !== "t") return
+  const [isStandby, isSetReadOnly] = row!
+  if (isStandby !== "t" && isSetReadOnly !== "t") return
   const problem = isStandby === "t" ? "the server is a read-only standby" : "default_transaction_read_only is on"
   throw backendError("ReadOnly", `PostgresBackend.layer: ${problem}. Connect to a writable primary`)
 }

@@ -5,8 +5,8 @@
  * creates a store, and refuses any other version, lower or higher, before it writes anything. The code above the drivers
  * therefore reads only one format.
  *
- * A later library fences a store by setting its version to the negative of the one that it migrates to. A driver
- * therefore checks the version in every transaction, and not only when it opens the store.
+ * A later library sets a _format fence_ by changing a store's version to the negative of the one that it migrates to. A
+ * driver therefore checks the version in every transaction, and not only when it opens the store.
  */
 import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "./errors.ts"

@@ -7,8 +7,8 @@
  * commit conflicts with a change of that row. The marker's key is the prefix itself. No tuple encodes to that key, and
  * it is removed with the directory.
  *
- * Before a later library migrates a directory, it writes another version into the marker. That version is a _fence_,
- * which shuts this library out.
+ * Before a later library migrates a directory, it writes another version into the marker. That version is a _format
+ * fence_, which shuts this library out.
  */
 import * as Effect from "effect/Effect"
 import type { DriverTransaction, KeyValue } from "../../../Backend.ts"
@@ -53,20 +53,23 @@ export const checkFirstRow = (
 ): BackendError | undefined =>
   checkFormat(`The tenant ${JSON.stringify(path)}`, Tuple.equalsBytes(first.key, prefix) ? first.value : undefined)
 
-/** Returns an error about `subject` if its marker has another format version. A missing or unreadable one is no fence. */
-export const checkFence = (subject: string, marker: Uint8Array | undefined): BackendError | undefined => {
+/**
+ * Returns an error about `subject` if its marker has another format version. A missing or unreadable one is no format
+ * fence.
+ */
+export const checkFormatFence = (subject: string, marker: Uint8Array | undefined): BackendError | undefined => {
   const hasVersion = marker !== undefined && typeof unpackOrEmpty(marker)[0] === "number"
   return hasVersion ? checkFormat(subject, marker) : undefined
 }
 
-/** The subject of the error for a removal that meets a fence. */
+/** The subject of the error for a removal that meets a format fence. */
 export const REMOVED_TENANT = "The tenant, or one nested in it,"
 
 /**
  * Wraps the transactions that create and remove directories. A commit fails if the store, or a directory that the
- * commit clears, is fenced. It also conflicts with a later fence.
+ * commit clears, has a format fence. It also conflicts with a later one.
  */
-export const requireNoFence = (driver: DriverTransaction): DriverTransaction => ({
+export const requireNoFormatFence = (driver: DriverTransaction): DriverTransaction => ({
   readVersion: Effect.suspend(() => driver.readVersion),
   get: (key) => driver.get(key),
   getRange: (begin, end, options) => driver.getRange(begin, end, options),
@@ -77,7 +80,7 @@ export const requireNoFence = (driver: DriverTransaction): DriverTransaction => 
       if (clearsDirectory) markers.push({ subject: REMOVED_TENANT, key: mutation.begin })
     }
     for (const { key, subject } of markers) {
-      const mismatch = checkFence(subject, yield* driver.get(key))
+      const mismatch = checkFormatFence(subject, yield* driver.get(key))
       if (mismatch !== undefined) return yield* mismatch
     }
     const readConflicts = [...request.readConflicts, ...markers.map(({ key }) => singleKeyRange(key))]

@@ -3,8 +3,8 @@
  * `.restore` command do. The files stay the same, so `fileIdentity.ts` cannot detect it.
  *
  * Without the check, a process would go on writing after the backup of a different store was restored into its file, or
- * after a later library has changed the format version to begin a migration (a _fence_). The store's id and format are
- * read again only when SQLite's schema version has changed.
+ * after a later library has changed the format version to begin a migration (a _format fence_). The store's id and
+ * format are read again only when SQLite's schema version has changed.
  *
  * Owner: `database.ts`, one instance per connection.
  *
@@ -12,8 +12,8 @@
  *    so `store.ts` then consults the change log.
  * 2. Each store has a random id, which its backups share. A database with another id or format is not read or written.
  *    The failure lasts only until the right contents are back.
- * 3. A fence also increments the schema version (decision 33). It can follow the checks that opened the file, so the
- *    first `check` is never skipped.
+ * 3. A format fence also increments the schema version (decision 33). It can follow the checks that opened the file, so
+ *    the first `check` is never skipped.
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
 import { differentStoreError } from "./errors.ts"

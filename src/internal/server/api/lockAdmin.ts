@@ -1,6 +1,6 @@
 /**
  * Admin operations that inspect or break a server's lock. Breaking a lock requeues its message immediately and counts
- * one failed delivery attempt. The lock owner is fenced and can no longer commit.
+ * one failed delivery attempt. The lock owner can no longer commit.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"

@@ -4,9 +4,9 @@
  *
  * 1. Records have consecutive numbers, in the order of their commits. Only the oldest are ever deleted.
  * 2. A record that names a server has an entry in `AuditedServers`, so a purge reads no other record.
- * 3. An append has a read conflict on a _fence_, a key without a value that an erasure clears. Otherwise a tool could
- *    read a server, a purge could erase it from all records, and the tool's commit would then store its tuid again. A
- *    purge clears only the fences of its servers, so frequent purges starve no other append.
+ * 3. An append has a read conflict on a _conflict key_, which has no value and which an erasure clears. Otherwise a
+ *    tool could read a server, a purge could erase it from all records, and the tool's commit would then store its tuid
+ *    again. A purge clears only the conflict keys of its servers, so frequent purges starve no other append.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -90,14 +90,14 @@ const nextNumber = Effect.fnUntraced(function*(tx: Attempt) {
 })
 
 /**
- * Returns the fence of a packed server, or of the records that name none. A fence never has a value. A conflict on the
- * server's own rows would make an append retry after each of its messages.
+ * Returns the conflict key of a packed server, or of the records that name none. It never has a value. A conflict on
+ * the server's own rows would make an append retry after each of its messages.
  */
-const fenceKey = (tx: Attempt, server: Uint8Array = new Uint8Array(0)): Uint8Array =>
+const conflictKey = (tx: Attempt, server: Uint8Array = new Uint8Array(0)): Uint8Array =>
   Bytes.concat(Tuple.pack(["audit", "fence"], Table.Library.prefix(tx.prefix, [])), server)
 
-/** Makes the appends in progress retry: those whose fence is in a range, and by default all. */
-export const restartAppends = (tx: Attempt, { begin, end }: Tuple.KeyRange = Ranges.subtree(fenceKey(tx))): void =>
+/** Makes the appends in progress retry: those whose conflict key is in a range, and by default all. */
+export const restartAppends = (tx: Attempt, { begin, end }: Tuple.KeyRange = Ranges.subtree(conflictKey(tx))): void =>
   tx.clearRange(begin, end)
 
 /** Adds a record, and returns its number. */
@@ -105,7 +105,7 @@ export const appendRecord = Effect.fnUntraced(function*(tx: Attempt, record: Aud
   const number = yield* nextNumber(tx)
   AuditRecords.in(tx.prefix, []).set(tx, [number], record)
   if (record.server !== undefined) tx.set(indexKey(tx, record.server, number), Value.empty.encode(null))
-  tx.addReadConflict(singleKeyRange(fenceKey(tx, record.server)))
+  tx.addReadConflict(singleKeyRange(conflictKey(tx, record.server)))
   return number
 })
 
@@ -138,7 +138,7 @@ export const eraseAuditedServers = Effect.fnUntraced(function*(tx: Attempt, name
   yield* allReads(numbers.map((number) => updateRecord(tx, number, (record) => keepInput(record, ["definition"]))))
   for (const entry of entries) index.remove(tx, entry)
   const hasMore = entries.length === limit
-  if (!hasMore) restartAppends(tx, Ranges.nestedSubtree(prefix, fenceKey(tx, Tuple.pack([name]))))
+  if (!hasMore) restartAppends(tx, Ranges.nestedSubtree(prefix, conflictKey(tx, Tuple.pack([name]))))
   return hasMore
 })
 

@@ -10,9 +10,9 @@
  *
  * 1. The step is written by the run's ordinary commit under its lease. The COMMIT validates that commit's reads, so it
  *    fails once another run has claimed the execution.
- * 2. The transaction also reads an unused key of the execution's history, its _fence_. If the result of the COMMIT is
- *    unknown, a transaction of the store finds the step or writes the fence, after which that COMMIT can no longer
- *    succeed.
+ * 2. The transaction also reads an unused key of the execution's history, its _conflict key_. If the result of the
+ *    COMMIT is unknown, a transaction of the store finds the step or writes that key, after which that COMMIT can no
+ *    longer succeed.
  * 3. From just before the COMMIT until its result is known, the workflow's function receives no other event, such as a
  *    timeout that would cancel the activity (`run/calls.ts`). The run's history therefore has every step that has
  *    committed.
@@ -52,10 +52,13 @@ const MAX_DOUBLINGS = 6
 /** The clients that are known to be connected to a tenant's store. */
 const checkedClients = memoize((_tenant: TenantRuntime) => new WeakSet<SqlClient>())
 
-/** Returns whether the step exists. If it does not, writing the `fence` makes a COMMIT that is still under way fail. */
-const findStepOrFence = Effect.fnUntraced(function*({ path, run }: Step<never>, fence: Uint8Array | undefined) {
+/**
+ * Returns whether the step exists. If it does not, writing the conflict `key` makes a COMMIT that is still under way
+ * fail.
+ */
+const findStepOrBlock = Effect.fnUntraced(function*({ path, run }: Step<never>, key: Uint8Array | undefined) {
   const entry = yield* run.lease.commit((tx) => readEntryAt(tx, run.address, run.history.keyOf(path)), (tx, found) => {
-    if (found === undefined && fence !== undefined) writeEntry(tx, fence, { at: tx.timeMillis, value: [] })
+    if (found === undefined && key !== undefined) writeEntry(tx, key, { at: tx.timeMillis, value: [] })
     return Effect.succeed(found)
   })
   if (entry !== undefined) run.history.remember(path, entry)
@@ -68,7 +71,7 @@ const runOnce = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
   const { history, owner: { tenant } } = run
   if (history.get(path) !== undefined) return run.calls.transact(call, path, Effect.void)
   // The path of a new row of marks is unused, and an empty row there does not affect a replay.
-  const fence = history.keyOf(history.nextMarkRow())
+  const conflictKey = history.keyOf(history.nextMarkRow())
   const commitMillis = COMMIT_MILLIS * 2 ** Math.min(blockages, MAX_DOUBLINGS)
   let value: unknown
   const activityBody = Effect.matchEffect(
@@ -86,9 +89,9 @@ const runOnce = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
   const transactor: Transactor<StepFailure> = (writeHistory) => {
     /** Set once the COMMIT may be sent. It runs the `onCommit` hooks of `writeHistory`, and returns its result. */
     let afterCommit: Effect.Effect<Effect.Success<ReturnType<typeof writeHistory>>> | undefined
-    const readFenceAndWrite = withAttempt((tx) =>
-      Effect.zip(tx.get(Chunks.chunkKey(fence, 1, 1)), writeHistory(tx), { concurrent: true }).pipe(
-        // The lease is lost, or a cancelled call has committed the step. `findStepOrFence` finds out which.
+    const readKeyAndWrite = withAttempt((tx) =>
+      Effect.zip(tx.get(Chunks.chunkKey(conflictKey, 1, 1)), writeHistory(tx), { concurrent: true }).pipe(
+        // The lease is lost, or a cancelled call has committed the step. `findStepOrBlock` finds out which.
         Effect.filterOrFail(() => history.get(path) === undefined),
         Effect.mapError(conflictError),
         Effect.map(([, result]) => {
@@ -100,10 +103,10 @@ const runOnce = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
         })
       )
     )
-    // Without `afterCommit`, no COMMIT was sent, so none needs the fence.
-    const checkIfCommitted = Effect.suspend(() => findStepOrFence(step, afterCommit && fence))
+    // Without `afterCommit`, no COMMIT was sent, so none must be blocked.
+    const checkIfCommitted = Effect.suspend(() => findStepOrBlock(step, afterCommit && conflictKey))
     const options = { tenant, sql, key: history.keyOf(path), commitMillis }
-    return runSqlTransaction(options, activityBody, () => runInUserTransaction(tenant, sql, readFenceAndWrite)).pipe(
+    return runSqlTransaction(options, activityBody, () => runInUserTransaction(tenant, sql, readKeyAndWrite)).pipe(
       Effect.catch((error) =>
         Effect.map(checkIfCommitted, (exists) => exists && afterCommit ? Exit.succeed(afterCommit) : Exit.die(error))
       ),

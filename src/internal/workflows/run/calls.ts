@@ -223,11 +223,11 @@ export class Calls {
         if (endsCall) loop.record([{ wait: call.wait, at: entry.at }], run.now, grantedMark!.mark)
         return entry
       }),
-      // `lease.fence` changes the job's row, so that a commit that is still under way fails. A `transactor` has its own
-      // way to do that.
+      // `lease.blockLateCommit` changes the job's row, so that a commit that is still under way fails. A `transactor`
+      // has its own way to do that.
       Effect.onInterrupt(() => {
         const mayStillCommit = grantedMark !== undefined && transactor === undefined
-        return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void
+        return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.blockLateCommit : Effect.void
       }),
       Effect.ensuring(Effect.suspend(() => {
         this.commitRequests.delete(grantAndAwaitCommit)

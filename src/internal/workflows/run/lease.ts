@@ -92,7 +92,7 @@ export class Lease {
    * Ends the doubt about a transaction that was interrupted while its commit was under way. That transaction has read
    * the job's row, so after this change of the row it either has been applied or never will be.
    */
-  get fence(): Effect.Effect<void> {
+  get blockLateCommit(): Effect.Effect<void> {
     const write = (tx: Attempt) => this.#updateJob(tx, ({ revision }) => ({ revision: revision + 1 }))
     return this.commit(() => Effect.void, write)
   }

@@ -140,9 +140,9 @@ export const withFaults = (
   })
   const begin = Effect.andThen(
     contactStore("begin"),
-    Effect.map(backend.begin, (unfenced): DriverTransaction => {
+    Effect.map(backend.begin, (begun): DriverTransaction => {
       detectRewind()
-      const opened = fenceOnRewind(unfenced, rewindCount)
+      const opened = failAfterRewind(begun, rewindCount)
       const driver = new LateCommitDriver(opened)
       const speculation = new SimulatedSpeculation(opened)
       const request = <A>(operation: string, run: () => Effect.Effect<A, BackendError>) =>
@@ -179,15 +179,15 @@ export const withFaults = (
 }
 
 /** Makes the operations of a transaction fail once the store has gone back in time. */
-const fenceOnRewind = (driver: DriverTransaction, rewindCount: () => number): DriverTransaction => {
+const failAfterRewind = (driver: DriverTransaction, rewindCount: () => number): DriverTransaction => {
   const initialCount = rewindCount()
-  const fence = <A>(run: () => Effect.Effect<A, BackendError>) =>
+  const unlessRewound = <A>(run: () => Effect.Effect<A, BackendError>) =>
     Effect.suspend(() => rewindCount() === initialCount ? run() : TOO_OLD)
   return {
-    readVersion: fence(() => driver.readVersion),
-    get: (key) => fence(() => driver.get(key)),
-    getRange: (begin, end, options) => fence(() => driver.getRange(begin, end, options)),
-    commit: (request, onPreCommit) => fence(() => driver.commit(request, onPreCommit)),
+    readVersion: unlessRewound(() => driver.readVersion),
+    get: (key) => unlessRewound(() => driver.get(key)),
+    getRange: (begin, end, options) => unlessRewound(() => driver.getRange(begin, end, options)),
+    commit: (request, onPreCommit) => unlessRewound(() => driver.commit(request, onPreCommit)),
     close: () => driver.close()
   }
 }

@@ -192,7 +192,7 @@ const runLockedAndReport = Effect.fnUntraced(function*(
       }
       if (result.reply === undefined && kind === "call") return report(sender, REPLY_PENDING)
       return report(sender, { _tag: "Handled", reply: result.reply })
-    case "Fenced":
+    case "LockLost":
       // The handler's outcome was discarded, for example because its lock was broken.
       if (result.requeued) return report(sender, REPLY_PENDING)
       return yield* new LockFenced({ ...fields, requeued: false })

@@ -5,8 +5,8 @@
  * same entry of the state, it keeps the lock so that the handler can run again.
  *
  * It writes only if the server's header still has the lock's token. Suppose that a handler stalls, and another process
- * breaks its lock and handles the message again. The first handler is then fenced: if its outcome were committed too,
- * the message would take effect twice.
+ * breaks its lock and handles the message again. The first handler has then lost its lock: if its outcome were
+ * committed too, the message would take effect twice.
  *
  * A message is stored with its lock so that it can be requeued. An out-of-band message (priority or info) is not.
  */
@@ -76,7 +76,7 @@ export type LockedSectionResult =
    * the handler used up `MAX_RERUNS`, or the state is unreadable here and is left to a host of another version
    * (`lockedHandler.ts`). `requeued` is false for an out-of-band message.
    */
-  | { readonly _tag: "Fenced"; readonly requeued: boolean }
+  | { readonly _tag: "LockLost"; readonly requeued: boolean }
   /** The locked handler crashed, and the message was requeued or dead-lettered. */
   | { readonly _tag: "Crashed"; readonly cause: Cause.Cause<unknown>; readonly verdict: Verdict }
   /** The server stopped in this process. The message was requeued, unless it was an out-of-band message. */
@@ -91,7 +91,7 @@ export type ReleaseResult =
     readonly result: LockedSectionResult
     readonly applied?: AppliedMessage
     readonly deadLetter?: NewDeadLetter | undefined
-    /** Whether the result is `Fenced` because the handler has used up `MAX_RERUNS`. */
+    /** Whether the result is `LockLost` because the handler has used up `MAX_RERUNS`. */
     readonly isOutOfReruns?: boolean
     /** Set if the state could not be read. */
     readonly unreadable?: UnreadableState
@@ -143,9 +143,10 @@ export const finishLockedRun = Effect.fnUntraced(function*(
   const crash = Exit.isFailure(run.exit) ? toCrashCause(acquired.input.message, run.exit.cause) : undefined
   const commit = crash === undefined ? releaseWithOutcome(release) : releaseAfterCrash(release, crash)
   const released = yield* Effect.catchTag(commit, "Unreadable", (error) => releaseAsUnreadable(release, error))
-  // A commit with an unknown result may itself have removed the token, so `Fenced` could wrongly report a lost outcome.
-  const isFenced = released._tag === "Finished" && released.result._tag === "Fenced"
-  if (isFenced && release.unknownCommitError !== undefined) return yield* release.unknownCommitError
+  // A commit with an unknown result may itself have removed the token, so `LockLost` could wrongly report a lost
+  // outcome.
+  const isLockLost = released._tag === "Finished" && released.result._tag === "LockLost"
+  if (isLockLost && release.unknownCommitError !== undefined) return yield* release.unknownCommitError
   return released
 })
 
@@ -262,8 +263,8 @@ const releaseBody = Effect.fnUntraced(function*(
   ])
   if (headerBytes === undefined) return { _tag: "Finished", result: { _tag: "Killed" } }
   const header = yield* decodeHeaderOrUnreadable(headerBytes)
-  const fenced = { _tag: "Fenced", requeued: hasStoredMessage(lock) } as const
-  if (!holdsLock(header, lock)) return { _tag: "Finished", result: fenced }
+  const lockLost = { _tag: "LockLost", requeued: hasStoredMessage(lock) } as const
+  if (!holdsLock(header, lock)) return { _tag: "Finished", result: lockLost }
   /** Releases the lock and requeues its message. */
   const releaseAndRequeue = (
     result: LockedSectionResult,
@@ -288,7 +289,7 @@ const releaseBody = Effect.fnUntraced(function*(
     if (!run.isLast) return { _tag: "Rerun", state: loaded.state, version: header.version }
     const verdict = judge(release, { _tag: "LockLost" })
     return {
-      ...yield* releaseAndRequeue(fenced, verdict, describeProblem(RERUNS_EXHAUSTED_CAUSE)),
+      ...yield* releaseAndRequeue(lockLost, verdict, describeProblem(RERUNS_EXHAUSTED_CAUSE)),
       isOutOfReruns: true
     }
   }

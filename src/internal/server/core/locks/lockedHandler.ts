@@ -6,7 +6,7 @@
  * Owner: the fiber that committed the lock. The handler runs in its own fiber (`core/actions/runSideEffect.ts`).
  *
  * 1. The new state, the reply and the release commit together, and only if the header still contains the lock token.
- *    Breaking a lock therefore fences its owner: it can no longer commit. The transaction that breaks the lock requeues
+ *    The owner of a broken lock can therefore no longer commit. The transaction that breaks the lock requeues
  *    the message. The owner's handler is then interrupted and is not awaited.
  * 2. A queued message or an inline call is stored under the lock token until it is finished. If the scope closes, the
  *    message is requeued without a delivery attempt. An out-of-band message (priority or info) is not stored, and its
@@ -21,7 +21,7 @@
  *    the message is dead-lettered at once, or without a threshold waits in the queue for a fix.
  * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
  *    scope had closed, and the handle stops. During a deploy, a host instead leaves the server to a host of another
- *    version. The result is then `Fenced`, as after a broken lock or too many reruns.
+ *    version. The result is then `LockLost`, as after a broken lock or too many reruns.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -92,11 +92,11 @@ const runSection = Effect.fnUntraced(function*(
     const wasReleasedAsUnreadable = unreadable !== undefined && result._tag === "Interrupted"
     if (wasReleasedAsUnreadable && server.hostServices !== undefined && (yield* server.hostServices.hasOtherVersions)) {
       // A host of another version may be able to read the state, so the server does not stop.
-      return { _tag: "Fenced", requeued: hasStoredMessage(acquired.lock), isDeadLettered: false } as const
+      return { _tag: "LockLost", requeued: hasStoredMessage(acquired.lock), isDeadLettered: false } as const
     }
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
     if (result._tag === "Killed") stopKilled(server)
-    if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued, release.isOutOfReruns)
+    if (result._tag === "LockLost") yield* logLostLock(server, acquired, result.requeued, release.isOutOfReruns)
     if (result._tag === "Crashed" && result.verdict.blockage === undefined) {
       record(server, server.metrics.outcomes.crash, 1)
     }
@@ -110,7 +110,7 @@ const runSection = Effect.fnUntraced(function*(
   }
 })
 
-const logFenced = (server: ServerInstance, acquired: AcquiredLock, requeued: boolean, isOutOfReruns = false) =>
+const logLostLock = (server: ServerInstance, acquired: AcquiredLock, requeued: boolean, isOutOfReruns = false) =>
   logWarning(
     `${server.name}: the lock of "${acquired.input.message.tag}" ` +
       (isOutOfReruns ? `was released, because ${RERUNS_EXHAUSTED_CAUSE}` : "was broken") +

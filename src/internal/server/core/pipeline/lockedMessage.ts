@@ -36,7 +36,7 @@ export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Ar
 export const clearLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void =>
   Chunks.clear(tx, keys.lockedMessageKey(token))
 
-/** Writes the header without its lock, which fences the lock's owner. */
+/** Writes the header without its lock, so that the lock's owner can no longer commit. */
 export const clearLock = (tx: Attempt, keys: ServerKeys, header: ServerHeader): void => {
   signalKey(tx.keyspace, tx, keys.header)
   writeHeader(tx, keys, { ...header, lock: undefined })

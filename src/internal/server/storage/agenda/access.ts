@@ -6,15 +6,15 @@
  * that changes of different timers do not conflict. Its form can change at any time. A transaction must not write a
  * timer's own rows just after another has packed the agenda, because no reader would look for that timer.
  *
- * A writer of a packed agenda therefore conflicts on its one row. A writer of a split agenda conflicts on `fenceKey`, a
- * key without a value that is cleared whenever the agenda is packed or deleted.
+ * A writer of a packed agenda therefore conflicts on its one row. A writer of a split agenda conflicts on
+ * `conflictKey`, a key without a value that is cleared whenever the agenda is packed or deleted.
  */
 import * as Effect from "effect/Effect"
 import { formatTuid } from "../../../base/diagnostics/formatTuid.ts"
 import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
+import { Agenda, type AgendaKeys, conflictKey } from "./agenda.ts"
 import { splitIfOvertaken } from "./overtaken.ts"
 import { DAMAGED } from "./row.ts"
 
@@ -56,8 +56,8 @@ const protectFromChanges = (agenda: Agenda): Effect.Effect<Agenda> => {
     return Effect.as(logWarning(warning), agenda)
   }
   // A caller-managed transaction is part of the application's own SQL transaction. Its reads are validated by comparing
-  // values, and the fence has none.
-  if (row.isSplit && !tx.isCallerManaged) tx.addReadConflict(singleKeyRange(fenceKey(keys)))
+  // values, and the conflict key has none.
+  if (row.isSplit && !tx.isCallerManaged) tx.addReadConflict(singleKeyRange(conflictKey(keys)))
   else agenda.addReadConflict()
   // It cannot reserve a turn either, so a busy server could change the packed row before each of its commits. If the
   // row does change first, the agenda is split in the background, so that the application's retry succeeds.
@@ -67,8 +67,8 @@ const protectFromChanges = (agenda: Agenda): Effect.Effect<Agenda> => {
 
 /**
  * Adds the read conflict for a change of one timer. If that timer exists in a split agenda, a caller-managed
- * transaction uses the timer's own row in place of the fence, because packing and deleting the agenda clear that row
- * too. The transaction then does not depend on the agenda's row, which changes whenever an alarm does.
+ * transaction uses the timer's own row in place of the conflict key, because packing and deleting the agenda clear that
+ * row too. The transaction then does not depend on the agenda's row, which changes whenever an alarm does.
  */
 export const openForTimer = (agenda: Agenda, id: string): Effect.Effect<Agenda> =>
   agenda.tx.isCallerManaged && agenda.isSplit && agenda.row !== DAMAGED

@@ -21,7 +21,7 @@
  *    (caller-managed), which cannot wait for the row's other writers and would keep conflicting with them
  *    (`storage/timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
  * 3. Every write of the row has a read conflict on it, and takes place only if something changes.
- * 4. The writers of a split agenda have a read conflict on `fenceKey`, which packing and deleting it clear.
+ * 4. The writers of a split agenda have a read conflict on `conflictKey`, which packing and deleting it clear.
  * 5. If another fiber of the transaction writes while an operation is reading, the operation does not act on that read.
  */
 import * as Effect from "effect/Effect"
@@ -58,10 +58,10 @@ export interface AgendaKeys extends ContendedObject, Table.Instance<typeof Serve
 const MIN_SPLIT_MILLIS = 60_000
 
 /**
- * Returns the fence, a key that never has a value. Packing or deleting a split agenda clears it, so a read conflict on it
- * detects those two changes and no other change of the row.
+ * Returns the conflict key, which never has a value. Packing or deleting a split agenda clears it, so a read conflict
+ * on it detects those two changes and no other change of the row.
  */
-export const fenceKey = (keys: AgendaKeys): Uint8Array => keyAfter(keys.agenda)
+export const conflictKey = (keys: AgendaKeys): Uint8Array => keyAfter(keys.agenda)
 
 const withoutId = <Timer extends FiredTimer>(timers: ReadonlyArray<Timer>, id: string): Array<Timer> =>
   timers.filter((timer) => timer.id !== id)
@@ -255,7 +255,7 @@ export class Agenda {
       if (!tx.hasCleared(ids.bounds())) tx.addReadConflict(ids.bounds())
       // The tables of the timers are adjacent.
       tx.clearRange(Timers.prefixOf(keys), Ranges.endOf(TimerMessageKeys.prefixOf(keys)))
-      tx.clear(fenceKey(keys))
+      tx.clear(conflictKey(keys))
       const fired = rows.filter(Table.isIntact).map(({ key: [id], value: { generation } }) => ({ id, generation }))
       this.#write({ ...this.row, isSplit: false, splitUntilMillis: 0, fired })
     })

@@ -136,15 +136,15 @@ export const finishFailedBody = <A, E>(
   const exit = Exit.failCause(cause)
   // The body may have interrupted itself because a read was answered with a wrongly predicted value, so retry.
   if (tx.hasSpeculated && Cause.hasInterrupts(cause)) return failedBeforeCommit(speculationConflictError())
-  const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
-  return Effect.matchEffect(fence === undefined ? confirmReads(tx.driver) : tx.driver.commit(fence, () => {}), {
+  const blocker = marker?.hasUnknownCommit === true ? marker.lateCommitBlocker(tx.attemptId) : undefined
+  return Effect.matchEffect(blocker === undefined ? confirmReads(tx.driver) : tx.driver.commit(blocker, () => {}), {
     onSuccess: () => {
       if (marker !== undefined) marker.hasUnknownCommit = false
       const hookErrors: Array<unknown> = []
       for (const hook of tx.onResult) runHook(hook, hookErrors)
       return reportHookErrors<A, E>(hookErrors, { _tag: "Done", exit })
     },
-    onFailure: (error) => Effect.succeed({ _tag: "Failed", error, inCommit: fence !== undefined } as const)
+    onFailure: (error) => Effect.succeed({ _tag: "Failed", error, inCommit: blocker !== undefined } as const)
   })
 }
 

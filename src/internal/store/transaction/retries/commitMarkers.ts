@@ -85,7 +85,7 @@ export class CommitMarker {
   }
 
   /** Returns a commit request that writes only the marker, so that no earlier attempt can be applied after it. */
-  fence(attemptId: Uint8Array): CommitRequest {
+  lateCommitBlocker(attemptId: Uint8Array): CommitRequest {
     const conflicts = [singleKeyRange(this.key)]
     const mutations = [{ op: "set" as const, key: this.key, value: attemptId }]
     return { mutations, readConflicts: conflicts, writeConflicts: conflicts, watches: [] }

@@ -1,6 +1,6 @@
 /**
- * The fence of each store, as decision 33 specifies it. A later library does exactly this to stop the processes of this
- * one, so these statements are part of the released format and must not change to make a test pass.
+ * The format fence of each store, as decision 33 specifies it. A later library does exactly this to stop the processes
+ * of this one, so these statements are part of the released format and must not change to make a test pass.
  */
 import { Effect } from "effect"
 import { type Backend, Tuple } from "effect-dgen"
@@ -11,14 +11,14 @@ import { withDriver, write } from "../../support/driver.ts"
 import { retrying } from "../../support/timeline.ts"
 import { untilTrue } from "../../support/until.ts"
 
-export interface Fence {
+export interface FormatFence {
   /** Sets the format version, and returns when no transaction of another version can commit. A negative one fences. */
   readonly set: (format: number) => Effect.Effect<void>
   /** Reads what has been committed, in spite of the fence. */
   readonly contents: Effect.Effect<unknown>
 }
 
-export const sqliteFence = (filename: string): Fence => {
+export const sqliteFence = (filename: string): FormatFence => {
   const connected = <A>(use: (db: DatabaseSync) => Effect.Effect<A>) =>
     Effect.acquireUseRelease(Effect.sync(() => new DatabaseSync(filename)), use, (db) => Effect.sync(() => db.close()))
   // Waiting in SQLite would block the thread on which the holder of the lock runs.
@@ -43,7 +43,7 @@ export const sqliteFence = (filename: string): Fence => {
   }
 }
 
-export const postgresFence = (url: string, schema: string): Fence => {
+export const postgresFence = (url: string, schema: string): FormatFence => {
   const run = (text: string) =>
     Effect.promise(async () => {
       const client = new Client({ connectionString: url })
@@ -71,10 +71,10 @@ const CHANGE_METADATA_VERSION: Backend.Mutation = {
 }
 
 /**
- * The fence of one directory, on FoundationDB and on a driver of `Driver.make`. A migration sets it on `STORE_MARKER`, or on
- * FoundationDB on a directory that encloses its tenants. It then lists the tenants, and sets it on each.
+ * The fence of one directory, on FoundationDB and on a driver of `Driver.make`. A migration sets it on `STORE_MARKER`,
+ * or on FoundationDB on a directory that encloses its tenants. It then lists the tenants, and sets it on each.
  */
-export const markerFence = (backend: Backend.Backend["Service"], prefix: Uint8Array): Fence => ({
+export const markerFence = (backend: Backend.Backend["Service"], prefix: Uint8Array): FormatFence => ({
   set: (format) => {
     const mutations: Array<Backend.Mutation> = [{ op: "set", key: prefix, value: Tuple.pack([format]) }]
     if (backend.name === "foundationdb") mutations.push(CHANGE_METADATA_VERSION)

@@ -1,5 +1,5 @@
 // @module-tag own-postgres because a test slows down the flushes of the WAL, which all databases share.
-/** The fence of a migration (rule U1) against transactions in flight. `backend/fence.store.test.ts` tests the rest. */
+/** The format fence (rule U1) against transactions in flight. `backend/formatFence.store.test.ts` tests the rest. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Deferred, Effect, Fiber, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
@@ -7,7 +7,7 @@ import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 import { client, ISOLATION_LEVELS, live, set } from "../../store/userTransaction/userClient.ts"
 import { bytes, commit as commitWith, get, outcome, put, withDriver, write } from "../../support/driver.ts"
 import { finalFailure, read } from "../../support/timeline.ts"
-import { postgresFence } from "../../system/format/fences.ts"
+import { postgresFence } from "../../system/format/formatFences.ts"
 import { backends, freshSchema, holdPartitionLock, run, server, session, untilRows } from "./support.ts"
 
 const NEXT = FORMAT_VERSION + 1
