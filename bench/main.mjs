@@ -2,12 +2,12 @@
 import { spawnSync } from "node:child_process"
 import { join } from "node:path"
 import { installIfNeeded } from "../scripts/install.mjs"
-import { storeResults, writePage } from "./report/page.ts"
+import { storeResults, writePages } from "./report/page.ts"
 import { scaleTable } from "./report/scale.ts"
-import { rateTables, TABLES } from "./report/tables.ts"
+import { TABLES, UNPUBLISHED_TABLES } from "./report/tables.ts"
 import { parseRules, RULES_HELP, runRules } from "./rules/benchmark.ts"
 import { parseScale, runScale, SCALE_HELP } from "./scale/benchmark.ts"
-import { BENCHMARKS, helpFor, parseRun } from "./support/commandLine.ts"
+import { BENCHMARKS, DEFAULTS, helpFor, parseRun } from "./support/commandLine.ts"
 import { openPostgres } from "./support/postgres.ts"
 import { describePrograms, runBenchmark } from "./support/run.ts"
 import { parseWork, runWork, WORK_HELP } from "./work/benchmark.ts"
@@ -39,7 +39,26 @@ const exitOnSignals = () => {
   for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => process.exit(1))
 }
 
-const measure = async (names) => {
+/** Stores the results at once, so that a later failure cannot lose them. Returns whether every contender has finished. */
+const measureOne = async (benchmark, givenOptions) => {
+  const options = { ...DEFAULTS, ...benchmark.defaults, ...givenOptions, ...benchmark.fixedOptions }
+  if (benchmark.hasOneRound) options.rounds = 1
+  console.error("Preparing PostgreSQL ...")
+  const postgres = await openPostgres(options)
+  const results = await runBenchmark(benchmark, postgres, options).finally(postgres.close)
+  if (options.shouldPublish) storeResults(benchmark.name, results)
+  console.log(`\n${{ ...TABLES, ...UNPUBLISHED_TABLES }[benchmark.name](results)}\n`)
+  return results.cases.every(({ rows }) => rows.every((row) => row.error === undefined))
+}
+
+const measureScale = async (options) => {
+  const results = await runScale(options)
+  if (options.shouldPublish) storeResults("scale", results)
+  console.log(`\n${scaleTable(results)}\n`)
+  return true
+}
+
+const measure = async (names, { withScale = false } = {}) => {
   if (wantsHelp) return console.log(helpFor(names))
   const { benchmarks, options } = parseOrExit(() => parseRun(names, args), helpFor(names))
   requirePrograms(benchmarks)
@@ -47,30 +66,22 @@ const measure = async (names) => {
   exitOnSignals()
   // Each temporary server adds exit listeners.
   process.setMaxListeners(0)
+  const steps = benchmarks.map((benchmark) => [benchmark.name, () => measureOne(benchmark, options)])
+  if (withScale) steps.push(["scale", () => measureScale({ ...parseScale([]), shouldPublish: options.shouldPublish })])
   const failed = []
-  for (const benchmark of benchmarks) {
-    const ownOptions = { ...options, ...benchmark.fixedOptions }
-    console.error("Preparing PostgreSQL ...")
-    const postgres = await openPostgres(ownOptions)
-    const results = await runBenchmark(benchmark, postgres, ownOptions)
-    postgres.close()
-    if (options.shouldPublish) storeResults(benchmark.name, results)
-    console.log(`\n${(TABLES[benchmark.name] ?? rateTables)(results)}\n`)
-    if (results.cases.some(({ rows }) => rows.some((row) => row.error !== undefined))) failed.push(benchmark.name)
+  for (const [name, step] of steps) {
+    if (!await step().catch(console.error)) failed.push(name)
   }
-  if (options.shouldPublish) writePage()
-  if (failed.length > 0) console.error(`A contender failed in: ${failed.join(", ")}`)
+  if (failed.length > 0) console.error(`These failed, in whole or in part: ${failed.join(",")}`)
+  if (options.shouldPublish) writePages()
   process.exit(failed.length > 0 ? 1 : 0)
 }
 
 const simulateScale = async () => {
   if (wantsHelp) return console.log(SCALE_HELP)
   const options = parseOrExit(() => parseScale(args), SCALE_HELP)
-  const results = await runScale(options)
-  console.log(`\n${scaleTable(results)}\n`)
-  if (!options.shouldPublish) return
-  storeResults("scale", results)
-  writePage()
+  await measureScale(options)
+  if (options.shouldPublish) writePages()
 }
 
 const simulateRules = () =>
@@ -96,14 +107,14 @@ const COMMANDS = {
   ...Object.fromEntries(
     Object.entries(BENCHMARKS).map(([name, { about }]) => [name, { about, run: () => measure([name]) }])
   ),
-  scale: { about: "A simulation of how rates and costs change from 1 to 64 processes", run: simulateScale },
+  scale: { about: "A simulation of how rates and costs change with the number of processes", run: simulateScale },
   rules: { about: "A simulation of each adaptive rule, switched on and off", run: simulateRules },
   work: { about: "The function calls and the allocated bytes of a cart, a job and a workflow", run: countWork },
   all: {
-    about: "All benchmarks of the page except scale and foundationDb, in about an hour",
-    run: () => measure(Object.keys(TABLES).filter((name) => name !== "foundationDb"))
+    about: "All published benchmarks, and then scale, in about 40 minutes",
+    run: () => measure(Object.keys(TABLES), { withScale: true })
   },
-  page: withoutOptions("Renews the benchmarks page and the charts from the stored results", writePage),
+  page: withoutOptions("Renews the pages and the charts from the stored results", writePages),
   check: withoutOptions("Type-checks bench/, including the files that use competing libraries", checkTypes)
 }
 
@@ -117,5 +128,5 @@ if (Object.hasOwn(COMMANDS, command)) {
     process.exitCode = 2
   }
   console.log("npm run bench -- NAME[,NAME] [options]    NAME --help lists the options.\n")
-  for (const [name, { about }] of Object.entries(COMMANDS)) console.log(`  ${name.padEnd(14)}${about}`)
+  for (const [name, { about }] of Object.entries(COMMANDS)) console.log(`  ${name.padEnd(18)}${about}`)
 }

@@ -1,5 +1,5 @@
 /** A request with an idempotency key adds an item to a cart, replaces the cart's timer and records an event. */
-import { type Benchmark, type Contender, EFFECT_DGEN, type Environment, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN, type Environment } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { newSqliteUrl } from "../support/sql.ts"
 import { CALLERS, CARTS, REPLICAS } from "./cart.ts"
@@ -9,12 +9,10 @@ const start = (file: string, processes: number, settings: object, callers = CALL
   startProcesses(environment, import.meta.resolve(file), { ...settings, callers: callers / processes }, processes)
 
 const contenders = (carts: number, callers = CALLERS): Array<Contender> => {
-  const replicated = (file: string, settings: object = {}) =>
-    start(file, Math.min(REPLICAS, callers), { ...settings, carts }, callers)
+  const replicated = (file: string) => start(file, Math.min(REPLICAS, callers), { carts }, callers)
   return [
     { ...EFFECT_DGEN, start: replicated("./effectDgen.ts") },
-    { id: "sql", title: "SQL", start: replicated("./sql.ts", { isPrepared: false }) },
-    { id: "prepared", title: "SQL, prepared", start: replicated("./sql.ts", { isPrepared: true }) },
+    { id: "prepared", title: "SQL, prepared", start: replicated("./sql.ts") },
     { id: "procedure", title: "Stored procedure", start: replicated("./procedure.ts") },
     {
       id: "restate",
@@ -34,17 +32,11 @@ export const carts: Benchmark = {
   about: "Shopping carts, beside SQL, a stored procedure, Restate and Effect Cluster",
   packages: ["@restatedev/restate-server"],
   cases: [
-    { id: "many", title: "10,000 carts", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(CARTS) },
-    {
-      id: "hot",
-      title: "One hot cart",
-      warmUpSeconds: WARM_UP_SECONDS,
-      contenders: contenders(1).filter(({ id }) => id !== "sql")
-    },
+    { id: "many", title: "10,000 carts", contenders: contenders(CARTS) },
+    { id: "hot", title: "One hot cart", contenders: contenders(1) },
     {
       id: "one",
       title: "10,000 carts, one caller",
-      warmUpSeconds: WARM_UP_SECONDS,
       contenders: contenders(CARTS, 1).filter(isOursOrFastSql)
     }
   ]
@@ -63,7 +55,6 @@ export const sqlite: Benchmark = {
   cases: [{
     id: "many",
     title: "10,000 carts on SQLite",
-    warmUpSeconds: WARM_UP_SECONDS,
     contenders: [
       { ...EFFECT_DGEN, start: startOnSqlite("./effectDgen.ts") },
       { id: "sql", title: "node:sqlite", start: startOnSqlite("./sqlite.ts", { isGrouped: false }) },
@@ -79,7 +70,6 @@ export const delayed: Benchmark = {
   cases: [{
     id: "many",
     title: "10,000 carts with delays of 1 ms",
-    warmUpSeconds: WARM_UP_SECONDS,
     contenders: contenders(CARTS).filter(isOursOrFastSql)
   }]
 }

@@ -7,8 +7,7 @@ import { inTransaction } from "../support/sql.ts"
 import { addItem, REPLICAS, type Settings } from "./cart.ts"
 import { countInTables, createTables, STATEMENTS } from "./tables.ts"
 
-export const start = async (settings: Settings & { readonly isPrepared: boolean }) => {
-  const { callers, carts, isPrepared, url } = settings
+export const start = async ({ callers, carts, url }: Settings) => {
   await createTables(url, carts)
   // The connections stay open during the turns of the other contenders.
   const pool = new Pool({ connectionString: url, max: CONNECTIONS / REPLICAS, idleTimeoutMillis: 0 })
@@ -16,7 +15,7 @@ export const start = async (settings: Settings & { readonly isPrepared: boolean 
   const addTo = (cart: number, id: string) =>
     inTransaction(pool, async (client) => {
       const run = (name: keyof typeof STATEMENTS, ...values: Array<unknown>) =>
-        client.query({ name: isPrepared ? name : undefined, text: STATEMENTS[name], values })
+        client.query({ name, text: STATEMENTS[name], values })
       const isNewRequest = (await run("recordKey", cart, id)).rowCount === 1
       if (isNewRequest) {
         const { rows } = await run("lockCart", cart)

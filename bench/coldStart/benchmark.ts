@@ -1,9 +1,7 @@
 /** How long a new process needs until its first call has a reply. It imports the built package, as an application does. */
-import { execFile } from "node:child_process"
-import * as path from "node:path"
-import { promisify } from "node:util"
 import type { Benchmark, Round, Running } from "../support/benchmark.ts"
 import { closedLoop } from "../support/load.ts"
+import { buildPackage, runNode } from "../support/processes.ts"
 import { newSqliteUrl } from "../support/sql.ts"
 import { median } from "../support/statistics.ts"
 
@@ -16,11 +14,8 @@ interface Times {
 
 export interface StartRound extends Round, Times {}
 
-const runNode = (...args: Array<string>) =>
-  promisify(execFile)(process.execPath, args, { cwd: path.join(import.meta.dirname, "../.."), timeout: 120_000 })
-
 const startOn = async (url: string): Promise<Running> => {
-  await runNode("scripts/package/build.mjs")
+  await buildPackage()
   const starts: Array<Times & { readonly stored: number }> = []
   const startRepeatedly = closedLoop(1, async () => {
     const { stdout } = await runNode("--conditions=built", "bench/coldStart/effectDgen.ts", url)

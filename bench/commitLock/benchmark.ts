@@ -4,7 +4,7 @@
  * CPU from the session that holds the lock.
  */
 import { CALLERS, CARTS } from "../carts/cart.ts"
-import { type Benchmark, type Contender, EFFECT_DGEN, type Round, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN, type Round } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { queryOnce } from "../support/sql.ts"
 
@@ -55,10 +55,10 @@ const contender = (callers: number): Contender => ({
 })
 
 export const commitLock: Benchmark = {
-  about: "For how long a cart's call holds the tenant's lock, and the resulting ceiling",
+  about: "For how long a cart's call holds the tenant's lock",
   packages: [],
   cases: [
-    { id: "many", title: "Commit lock, 128 callers", warmUpSeconds: WARM_UP_SECONDS, contenders: [contender(CALLERS)] },
-    { id: "one", title: "Commit lock, one caller", warmUpSeconds: WARM_UP_SECONDS, contenders: [contender(1)] }
+    { id: "many", title: "Commit lock, 128 callers", contenders: [contender(CALLERS)] },
+    { id: "one", title: "Commit lock, one caller", contenders: [contender(1)] }
   ]
 }

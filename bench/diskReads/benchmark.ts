@@ -89,6 +89,6 @@ const makeCase = (operation: Operation): Case => ({
 export const diskReads: Benchmark = {
   about: "The pages that a commit reads from outside a small shared_buffers, always in one round",
   packages: [],
-  fixedOptions: { rounds: 1 },
+  hasOneRound: true,
   cases: (Object.keys(OPERATIONS) as Array<Operation>).map(makeCase)
 }

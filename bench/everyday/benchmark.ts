@@ -72,14 +72,14 @@ const startEffectDgen = async (environment: Environment, hosts: number) => {
 const startSql = async (environment: Environment, settings: { processes: number; isProcedure: boolean }) => {
   const running = await startProcesses(environment, import.meta.resolve("./sql.ts"), settings, settings.processes)
   // It has only one operation to warm up.
-  return { ...running, warmUp: (seconds: number) => running.warmUp(seconds / 2) }
+  return { ...running, warmUp: (seconds: number) => running.warmUp(seconds / 4) }
 }
 
 const makeCase = (id: string, title: string, processes: number): Case => ({
   id,
   title,
   // The operations share most of their code, and take turns in this time.
-  warmUpSeconds: 54,
+  warmUpSeconds: 18,
   contenders: [
     { ...EFFECT_DGEN, start: (environment) => startEffectDgen(environment, processes) },
     {
@@ -98,6 +98,7 @@ const makeCase = (id: string, title: string, processes: number): Case => ({
 export const everyday: Benchmark = {
   about: "Calls, casts, durable actions and timers, and transfers beside SQL",
   packages: [],
+  defaults: { seconds: 1 },
   cases: [
     makeCase("one", "Everyday transfers, one process", 1),
     makeCase("two", "Everyday transfers, two processes", 2)

@@ -83,8 +83,8 @@ const start: Contender["start"] = async (environment) => {
 }
 
 export const idle: Benchmark = {
-  about: "What idle processes cost, always in one round of a minute and on temporary PostgreSQL servers",
+  about: "What idle processes cost, always on temporary PostgreSQL servers",
   packages: [],
-  fixedOptions: { rounds: 1, seconds: 60 },
-  cases: [{ id: "minute", title: "An idle minute", warmUpSeconds: 25, contenders: [{ ...EFFECT_DGEN, start }] }]
+  defaults: { rounds: 1, seconds: 60 },
+  cases: [{ id: "minute", title: "An idle minute", warmUpSeconds: 15, contenders: [{ ...EFFECT_DGEN, start }] }]
 }

@@ -1,5 +1,5 @@
 /** Each process adds jobs and runs them. A job counts once it is finished in the database. */
-import { type Benchmark, type Contender, EFFECT_DGEN, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { newSqliteUrl } from "../support/sql.ts"
 import { createCounterFile } from "./counters.ts"
@@ -32,38 +32,20 @@ const contenders = (load: Load): Array<Contender> => [
   }
 ]
 
-const withKeys = (load: Load): Array<Contender> => [
-  { ...EFFECT_DGEN, start: start("./effectDgen.ts", { ...load, keys: 1_000 }) }
-]
-
 export const jobs: Benchmark = {
   about: "Jobs one by one, beside Graphile Worker, pg-boss and BullMQ",
   packages: ["graphile-worker", "pg-boss", "bullmq", "ioredis"],
   takesProcesses: true,
-  cases: [
-    { id: "single", title: "Jobs, one by one", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(SINGLE) },
-    {
-      id: "single-keys",
-      title: "Jobs of 1,000 keys, one by one",
-      warmUpSeconds: WARM_UP_SECONDS,
-      contenders: withKeys(SINGLE)
-    }
-  ]
+  cases: [{ id: "single", title: "Jobs, one by one", contenders: contenders(SINGLE) }]
 }
 
 export const bulkJobs: Benchmark = {
   ...jobs,
   about: "Jobs in batches, beside Graphile Worker, pg-boss and BullMQ",
-  cases: [
-    { id: "batched", title: "Jobs, in batches", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(BATCHED) },
-    {
-      id: "batched-keys",
-      title: "Jobs of 1,000 keys, in batches",
-      warmUpSeconds: WARM_UP_SECONDS,
-      contenders: withKeys(BATCHED)
-    }
-  ]
+  cases: [{ id: "batched", title: "Jobs, in batches", contenders: contenders(BATCHED) }]
 }
+
+const withData = (...ids: Array<string>) => contenders(WITH_DATA).filter(({ id }) => ids.includes(id))
 
 const onSqlite: Contender = {
   ...EFFECT_DGEN,
@@ -76,15 +58,14 @@ const onSqlite: Contender = {
 
 export const dataJobs: Benchmark = {
   ...jobs,
-  about: "Jobs with UUIDs and 600 bytes of data, on PostgreSQL and SQLite, beside Graphile Worker, pg-boss and BullMQ",
+  about: "Jobs with UUIDs and 600 bytes of data, on PostgreSQL and SQLite, beside Graphile Worker and BullMQ on Redis",
   cases: [
-    { id: "postgres", title: "Jobs of 600 bytes", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(WITH_DATA) },
+    { id: "postgres", title: "Jobs of 600 bytes", contenders: withData(EFFECT_DGEN.id, "graphile", "bullmq") },
     {
       id: "sqlite",
       title: "Jobs of 600 bytes on SQLite",
-      warmUpSeconds: WARM_UP_SECONDS,
       // None of the peers runs on SQLite. Redis is the one that needs no PostgreSQL either.
-      contenders: [onSqlite, ...contenders(WITH_DATA).filter(({ id }) => id === "bullmq")]
+      contenders: [onSqlite, ...withData("bullmq")]
     }
   ]
 }

@@ -14,16 +14,14 @@ const Mails = Jobs.make("mail", {
   })
 })
 
-/** With `keys`, the jobs get that many concurrency keys in turn. No limit applies to a key. */
-const add = (mails: ReadonlyArray<Mail>, keys: number | undefined) => {
-  const optionsOf = (mail: Mail) => keys === undefined ? undefined : { concurrencyKey: mail.id % keys }
+const add = (mails: ReadonlyArray<Mail>) => {
   const first = mails[0]!
-  if (mails.length === 1) return Effect.asVoid(Mails.add(first.uuid ?? first.id, first, optionsOf(first)))
-  return Effect.asVoid(Mails.addAll(mails.map((mail) => ({ id: mail.id, data: mail, ...optionsOf(mail) }))))
+  if (mails.length === 1) return Effect.asVoid(Mails.add(first.uuid ?? first.id, first))
+  return Effect.asVoid(Mails.addAll(mails.map((mail) => ({ id: mail.id, data: mail }))))
 }
 
-export const start = async (settings: Settings & { readonly keys?: number }): Promise<Participant> => {
-  const { batchSize, concurrency, keys, url } = settings
+export const start = async (settings: Settings): Promise<Participant> => {
+  const { batchSize, concurrency, url } = settings
   const counters = openCounters(settings)
   const handle = (count: number) => Effect.sync(() => counters.increase("handled", count))
   const worker = batchSize === 1
@@ -31,7 +29,7 @@ export const start = async (settings: Settings & { readonly keys?: number }): Pr
     : Mails.layerBatchWorker((jobs) => handle(jobs.length), { concurrency, maxJobs: batchSize })
   const runtime = await startApplication(url, worker)
   return produceFor(settings, counters, {
-    add: (mails) => runtime.runPromise(Tenant.transact(add(mails, keys))),
+    add: (mails) => runtime.runPromise(Tenant.transact(add(mails))),
     countFinished: async () => (await runtime.runPromise(Tenant.transact(Mails.counts))).finished
   })
 }

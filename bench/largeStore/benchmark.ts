@@ -60,13 +60,8 @@ export interface KindsRound extends Round {
   readonly kinds: ReadonlyArray<SteadyState>
 }
 
-/** The sizes of each kind of backlog. Even the smaller must outlast the measurements. */
-const SIZES = {
-  jobs: [60_000, 180_000],
-  events: [80_000, 240_000],
-  records: [15_000, 45_000],
-  executions: [10_000, 30_000]
-}
+/** The size of each kind of backlog. It should outlast the measurement. */
+const SIZES = { jobs: 180_000, events: 240_000, records: 45_000, executions: 30_000 }
 
 const DISK_OBJECTS = 10_000
 
@@ -87,10 +82,8 @@ const onEachStore = (warmUp: (ask: Ask) => Promise<unknown>, measure: (ask: Ask)
 
 const measureCatchUp = async (ask: Ask): Promise<CatchUpRound> => {
   const backlogs: Array<CatchUp> = []
-  for (const [kind, counts] of Object.entries(SIZES)) {
-    const usualRate = await ask("usualRate", {})
-    for (const count of counts) backlogs.push(await ask("catchUp", { kind, count, usualRate }))
-  }
+  const usualRate = await ask("usualRate", {})
+  for (const [kind, count] of Object.entries(SIZES)) backlogs.push(await ask("catchUp", { kind, count, usualRate }))
   const bytesOf = (kind: Kind) => ask<number>("diskBytes", { kind, count: DISK_OBJECTS })
   const diskBytes = {
     servers: await bytesOf("servers"),
@@ -116,7 +109,7 @@ const measureKinds = async (ask: Ask): Promise<KindsRound> => {
 export const catchUp: Benchmark = {
   about: "Jobs, timers and leases beside a backlog of expired data, and bytes on disk, always in one round",
   packages: [],
-  fixedOptions: { rounds: 1 },
+  hasOneRound: true,
   cases: [{
     id: "backlogs",
     title: "Catching up",
@@ -128,7 +121,7 @@ export const catchUp: Benchmark = {
 export const retention: Benchmark = {
   about: "Jobs, keys, events, history and executions while a short retention removes them, always in one round",
   packages: [],
-  fixedOptions: { rounds: 1 },
+  hasOneRound: true,
   cases: [{
     id: "steady",
     title: "Jobs under retention",

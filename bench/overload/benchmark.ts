@@ -1,6 +1,6 @@
 /** Each round measures the capacity of the carts, then offers more than that, and then less. Each part lasts `--seconds`. */
 import { CALLERS, CARTS, REPLICAS } from "../carts/cart.ts"
-import { type Benchmark, type Contender, EFFECT_DGEN, type Round, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN, type Round } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { percentile, sum } from "../support/statistics.ts"
 import type { OpenTally } from "./effectDgen.ts"
@@ -56,5 +56,6 @@ const start: Contender["start"] = async (environment) => {
 export const overload: Benchmark = {
   about: "The carts at twice their capacity, and their recovery",
   packages: [],
-  cases: [{ id: "spike", title: "Overload", warmUpSeconds: WARM_UP_SECONDS, contenders: [{ ...EFFECT_DGEN, start }] }]
+  defaults: { rounds: 1, seconds: 10 },
+  cases: [{ id: "spike", title: "Overload", warmUpSeconds: 20, contenders: [{ ...EFFECT_DGEN, start }] }]
 }

@@ -1,18 +1,20 @@
-/** Stores results in `bench/results`, and derives from them the charts and the marked sections of the benchmarks page. */
+/** Stores results in `bench/results`, and derives from them the charts and the marked sections of the pages. */
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { drawPlot } from "../../test/support/plot.ts"
 import { LOADS, type OverloadRound } from "../overload/benchmark.ts"
 import type { ScaleResults } from "../scale/benchmark.ts"
-import { type Results, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import type { Results } from "../support/benchmark.ts"
+import { formatNumber, median } from "../support/statistics.ts"
+import type { WidthRound } from "../width/benchmark.ts"
 import { drawChart } from "./chart.ts"
-import { compare, compareCosts, COSTS, formatRatio } from "./comparison.ts"
+import { compare, compareCosts, COSTS, formatRatio, isOurs, ratesOf } from "./comparison.ts"
 import { drawScale, scaleTable } from "./scale.ts"
-import { TABLES } from "./tables.ts"
+import { gapsOf, TABLES } from "./tables.ts"
 
 const root = path.join(import.meta.dirname, "../..")
-const PAGE = "docs/reference/benchmarks.md"
-const CHARTED = ["carts", "jobs", "bulkJobs", "workflows", "tpcb"]
+export const PAGES = ["docs/reference/benchmarks.md", "bench/README.md", "README.md"]
+const CHARTED = ["carts", "jobs", "bulkJobs", "workflows"]
 const SECTION = /(<!-- generated: (\w+) -->)[^]*?(<!-- end -->)/g
 
 const read = (file: string) => fs.readFileSync(path.join(root, file), "utf8").replaceAll("\r\n", "\n")
@@ -27,8 +29,9 @@ export const storeResults = (name: string, results: Results | ScaleResults): voi
   write(`bench/results/${name}.json`, `${JSON.stringify(results, shorten, 2)}\n`)
 }
 
-const describeRun = ({ commit, machine, rounds, seconds }: Results) =>
-  `Commit ${commit}, ${rounds} ${rounds === 1 ? "round" : "rounds"} of ${seconds} s, ${machine}`
+/** Leaves out the delays, which the sections of the delayed benchmarks state. */
+export const describeRun = ({ commit, machine }: Results): string =>
+  `Commit ${commit}, ${machine.replace(/, (syncs|round trips) \+ .*/, "")}`
 
 /** Describes each run once. Names its benchmarks only if there are several runs, as after one was published alone. */
 const groupByRun = (names: ReadonlyArray<string>, load: typeof loadResults) => {
@@ -39,21 +42,37 @@ const groupByRun = (names: ReadonlyArray<string>, load: typeof loadResults) => {
   }))
 }
 
-const listConditions = (names: ReadonlyArray<string>, load: typeof loadResults): string => {
-  const warmed = names.filter((name) => !["coldStart", "tenants", "catchUp", "retention", "diskReads"].includes(name))
-  const warmUps = warmed.map(load).flatMap(({ cases }) => cases.map((result) => result.warmUpSeconds))
-  const caveat = Math.min(...warmUps) < WARM_UP_SECONDS
-    ? `. V8 needs about ${WARM_UP_SECONDS} s, which new runs allow, so these figures may understate the systems that run in Node`
-    : ""
-  return [
-    ...groupByRun(names, load).flatMap(({ description, results }) => [
-      `- ${description}`,
-      `  - ${[...new Set(results.flatMap(({ packages }) => packages))].map((name) => `\`${name}\``).join(", ")}`
-    ]),
-    `- Warm-up: ${
-      [...new Set([Math.min(...warmUps), Math.max(...warmUps)])].join(" to ")
-    } s for each row, except in a cold start, for many tenants and on large stores${caveat}`
-  ].join("\n")
+const listConditions = (names: ReadonlyArray<string>, load: typeof loadResults): string =>
+  groupByRun(names, load).flatMap(({ description, results }) => [
+    `- ${description}`,
+    `  - ${[...new Set(results.flatMap(({ packages }) => packages))].map((name) => `\`${name}\``).join(", ")}`
+  ]).join("\n")
+
+const listRounds = (names: ReadonlyArray<string>, load: typeof loadResults): string => {
+  const describe = ({ rounds, seconds }: Results) => `${rounds} ${rounds === 1 ? "round" : "rounds"} of ${seconds} s`
+  const groups = Map.groupBy(names.filter((name) => name !== "catchUp"), (name) => describe(load(name)))
+  return [...groups].map(([rounds, members]) => `- ${rounds}: ${members.join(", ")}`).join("\n")
+}
+
+/** The README's summary: the first case of each main benchmark, beside every rival. */
+const listHeadlines = (load: typeof loadResults): string => {
+  const lines = [["carts", "calls"], ["jobs", "jobs"], ["workflows", "workflows"]].map(([name, unit]) => {
+    const result = load(name!).cases[0]!
+    const rate = formatNumber(median(result.rows.filter(isOurs).flatMap(ratesOf)))
+    const ratios = compare(result).map(({ ratio, rival }) =>
+      `${formatRatio(ratio)} ${rival.replace(/, (.*)/, " ($1)")}`
+    )
+    return `- **${result.title}:** ${rate} ${unit} a second. That is ${ratios.join(", ")}.`
+  })
+  const cores = parseInt(load("carts").machine)
+  return [`On PostgreSQL, which shares ${cores} cores with the application:`, "", ...lines].join("\n")
+}
+
+const listSlowerReads = (results: Results<WidthRound>): Array<string> => {
+  const losses = gapsOf(results).filter(({ ratio }) => ratio > 1)
+  return losses.map(({ ratio, store, title }) =>
+    `- **A view on ${store}, ${title}:** ${formatRatio(ratio)} the CPU of node:http and SQL`
+  )
 }
 
 const listLosses = (all: ReadonlyArray<Results>): string =>
@@ -94,14 +113,18 @@ export const renderFiles = (load = loadResults): Record<string, string> => {
   const scale: ScaleResults = JSON.parse(read("bench/results/scale.json"))
   const sections: Record<string, string> = {
     conditions: listConditions(published, load),
-    losses: listLosses(published.map(load)),
+    rounds: listRounds(published, load),
+    headline: listHeadlines(load),
+    losses: [listLosses(published.map(load)), ...isPublished("reads") ? listSlowerReads(load("reads")) : []].join("\n"),
     scale: scaleTable(scale)
   }
   for (const [name, format] of Object.entries(TABLES)) {
     sections[name] = isPublished(name) ? format(load(name)) : `No results are stored. Run \`npm run bench -- ${name}\`.`
   }
+  const fill = (page: string) =>
+    read(page).replace(SECTION, (_, begin, name, end) => `${begin}\n\n${sections[name]}\n\n${end}`)
   const files: Record<string, string> = {
-    [PAGE]: read(PAGE).replace(SECTION, (_, begin, name, end) => `${begin}\n\n${sections[name]}\n\n${end}`),
+    ...Object.fromEntries(PAGES.map((page) => [page, fill(page)])),
     "docs/images/scale.svg": drawScale(scale),
     "docs/images/benchmark.svg": drawChart(CHARTED.flatMap(casesWithRivals), footnotes)
   }
@@ -110,7 +133,7 @@ export const renderFiles = (load = loadResults): Record<string, string> => {
   return files
 }
 
-export const writePage = (): void => {
+export const writePages = (): void => {
   for (const [file, content] of Object.entries(renderFiles())) {
     write(file, content)
     console.error(`Wrote ${file}`)

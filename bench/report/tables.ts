@@ -3,7 +3,6 @@ import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
 import type { DiskRound } from "../diskReads/benchmark.ts"
 import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benchmark.ts"
-import type { StoreRound } from "../foundationDb/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
 import type { CatchUpRound, KindsRound, RetentionRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
@@ -11,6 +10,7 @@ import type { SteadyRound } from "../steadyState/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
 import { formatNumber, median, sum } from "../support/statistics.ts"
 import type { TenantsRound } from "../tenants/benchmark.ts"
+import type { Cost, WidthRound } from "../width/benchmark.ts"
 import { compare, COSTS, costsOf, formatRatio, isOurs, ratesOf } from "./comparison.ts"
 
 export const table = (header: ReadonlyArray<string>, lines: ReadonlyArray<ReadonlyArray<string>>): string =>
@@ -102,13 +102,13 @@ const everydayTable = ({ cases }: Results<EverydayRound>): string => {
 
 const lockTable = ({ cases }: Results<LockRound>): string =>
   table(
-    ["Load", "Calls per second", "Lock held per call, µs", "Ceiling, calls per second"],
+    ["Load", "Calls per second", "Share of the time with the lock taken, %", "Lock held per call, µs"],
     cases.flatMap(({ rows, title }) =>
       rows.map((row) => [
         withProblems(title, row),
         spread(ratesOf(row)),
-        spread(row.rounds.map(({ heldShare, rate }) => 1e6 * heldShare / rate)),
-        spread(row.rounds.map(({ heldShare, rate }) => rate / heldShare))
+        spread(row.rounds.map(({ heldShare }) => 100 * heldShare)),
+        spread(row.rounds.map(({ heldShare, rate }) => 1e6 * heldShare / rate))
       ])
     )
   )
@@ -172,12 +172,39 @@ const coldStartTable = ({ cases }: Results<StartRound>): string => {
   )
 }
 
-const storesTable = ({ cases }: Results<StoreRound>): string =>
+/** Returns each operation on each store, with the medians of its rounds. */
+export const gapsOf = ({ cases }: Results<WidthRound>) =>
+  cases.flatMap(({ rows: [row], title: store }) =>
+    (row!.rounds[0]?.gaps ?? []).map(({ title }, index) => {
+      const medianOf = (side: "ours" | "reference", name: keyof Cost) =>
+        median(row!.rounds.map(({ gaps }) => gaps[index]![side][name]))
+      return { title, store, medianOf, ratio: medianOf("ours", "cpuMicros") / medianOf("reference", "cpuMicros") }
+    })
+  )
+
+const readsTable = (results: Results<WidthRound>): string =>
   table(
-    ["Node's CPU time, µs", ...cases[0]!.rows.map((row) => row.contender)],
-    cases.map(({ rows, title }) => [
-      rows.reduce(withProblems, title),
-      ...rows.map((row) => spread(row.rounds.map((round) => round.nodeMicros)))
+    ["A view of one number", "effect-dgen's CPU, µs", "The route's CPU, µs", "Ratio", "Rows that effect-dgen reads"],
+    gapsOf(results).map(({ medianOf, ratio, store, title }) => [
+      `${store}, ${title}`,
+      formatNumber(medianOf("ours", "cpuMicros")),
+      formatNumber(medianOf("reference", "cpuMicros")),
+      formatRatio(ratio),
+      formatNumber(Math.round(medianOf("ours", "rows")))
+    ])
+  )
+
+const widthTable = (results: Results<WidthRound>): string =>
+  table(
+    ["Operation", "Store", "Ratio of CPU", "CPU, µs", "Wait, µs", "Round trips", "Rows read", "Reference's CPU, µs"],
+    gapsOf(results).sort((a, b) => b.ratio - a.ratio).map(({ medianOf, ratio, store, title }) => [
+      title,
+      store,
+      formatRatio(ratio),
+      ...(["cpuMicros", "waitMicros", "roundTrips", "rows"] as const).map((name) =>
+        formatNumber(medianOf("ours", name))
+      ),
+      formatNumber(medianOf("reference", "cpuMicros"))
     ])
   )
 
@@ -251,26 +278,32 @@ const diskTable = ({ cases }: Results<DiskRound>): string =>
     ])
   )
 
-/** The formatter of each benchmark of the page. */
+/** The formatter of each benchmark whose results are published. `all` runs them in this order, the most important first. */
 export const TABLES = {
   carts: rateTables,
-  steadyState: steadyTables,
-  sqlite: rateTables,
-  delayed: rateTables,
-  everyday: everydayTable,
-  overload: overloadTable,
-  commitLock: lockTable,
   jobs: rateTables,
+  workflows: rateTables,
+  reads: readsTable,
+  sqlite: rateTables,
   bulkJobs: rateTables,
   dataJobs: rateTables,
-  workflows: rateTables,
+  delayed: rateTables,
   delayedWorkflows: rateTables,
   tpcb: rateTables,
+  everyday: everydayTable,
+  steadyState: steadyTables,
+  overload: overloadTable,
+  commitLock: lockTable,
   idle: idleTable,
   tenants: tenantsTable,
   coldStart: coldStartTable,
-  foundationDb: storesTable,
-  catchUp: catchUpTables,
+  catchUp: catchUpTables
+}
+
+/** The formatters of the benchmarks that only print their results. */
+export const UNPUBLISHED_TABLES = {
+  width: widthTable,
   retention: retentionTables,
-  diskReads: diskTable
+  diskReads: diskTable,
+  fastPaths: rateTables
 }

@@ -25,14 +25,14 @@ export const SCALE_HELP = `npm run bench -- scale [options]
 
 Options:
   --case LIST       Runs only these loads, separated by commas: ${Object.keys(LOADS).join(", ")}
-  --sizes LIST      The numbers of processes. Gains are relative to the first. Default: 1,4,16,64
-  --seeds N         Each figure is the mean of the seeds from 1 to N. Default: 3
-  --publish         Stores the results in bench/results, and renews the benchmarks page and the charts`
+  --sizes LIST      The numbers of processes. Gains are relative to the first. Default: 1,4,16
+  --seeds N         Each figure is the mean of the seeds from 1 to N. Default: 2
+  --publish         Stores the results in bench/results, and renews the pages and the charts`
 
 const OPTIONS = {
   case: { type: "string" },
-  sizes: { type: "string", default: "1,4,16,64" },
-  seeds: { type: "string", default: "3" },
+  sizes: { type: "string", default: "1,4,16" },
+  seeds: { type: "string", default: "2" },
   publish: { type: "boolean", default: false }
 } as const
 

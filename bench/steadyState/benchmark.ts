@@ -6,7 +6,7 @@
  */
 import { setTimeout as sleep } from "node:timers/promises"
 import { CALLERS, CARTS, REPLICAS } from "../carts/cart.ts"
-import { type Benchmark, type Contender, EFFECT_DGEN, type Round, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN, type Round } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { queryOnce } from "../support/sql.ts"
 import { sum } from "../support/statistics.ts"
@@ -65,13 +65,13 @@ const start = (file: string): Contender["start"] => async (environment) => {
 }
 
 export const steadyState: Benchmark = {
-  about: "The carts beside SQL, while keys and events expire as fast as they are added, always in rounds of 30 s",
+  about: "The carts beside SQL, while keys and events expire as fast as they are added",
   packages: [],
-  fixedOptions: { seconds: 30 },
+  defaults: { rounds: 1, seconds: 15 },
   cases: [{
     id: "many",
     title: "10,000 carts in their steady state",
-    warmUpSeconds: WARM_UP_SECONDS,
+    warmUpSeconds: 10,
     contenders: [
       { ...EFFECT_DGEN, start: start("./effectDgen.ts") },
       { id: "prepared", title: "SQL, prepared", start: start("./sql.ts") }

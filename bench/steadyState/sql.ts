@@ -16,7 +16,7 @@ const deleteExpired = async (pool: Pool): Promise<never> => {
 }
 
 export const start = async (settings: SteadySettings) => {
-  const { add, countStored, pool } = await Carts.start({ ...settings, isPrepared: true })
+  const { add, countStored, pool } = await Carts.start(settings)
   if (settings.processIndex === 0) {
     await pool.query("ALTER TABLE events ADD at timestamptz DEFAULT now(); CREATE INDEX events_by_age ON events (at)")
     await pool.query("UPDATE carts SET state = $1::jsonb", [FULL_CART])

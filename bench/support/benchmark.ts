@@ -52,7 +52,8 @@ export interface Case {
   /** Selects it on the command line. */
   readonly id: string
   readonly title: string
-  readonly warmUpSeconds: number
+  /** Without it, each contender warms up until its rate stops rising. */
+  readonly warmUpSeconds?: number
   readonly contenders: ReadonlyArray<Contender>
 }
 
@@ -62,21 +63,25 @@ export interface Benchmark {
   readonly packages: ReadonlyArray<string>
   /** Whether its contenders follow `--processes`. */
   readonly takesProcesses?: boolean
-  /** The options that are part of its definition. They replace those of the command line. */
-  readonly fixedOptions?: Partial<Record<"rounds" | "seconds" | "slowSyncMillis" | "delayMillis", number>>
+  /** The delays that are part of its definition. They replace those of the command line. */
+  readonly fixedOptions?: Record<"slowSyncMillis" | "delayMillis", number>
+  /** Whether it can be measured only once for each start of a contender. */
+  readonly hasOneRound?: boolean
+  /** Its own defaults for options of the command line. */
+  readonly defaults?: Partial<Record<"rounds" | "seconds", number>>
   readonly cases: ReadonlyArray<Case>
 }
 
 /** The rounds of one contender in one case. A row with an error has none. */
 export interface Row<R extends Round = Round> {
   readonly contender: string
+  readonly warmUpSeconds?: number
   readonly rounds: ReadonlyArray<R>
   readonly error?: string
 }
 
 export interface CaseResult<R extends Round = Round> {
   readonly title: string
-  readonly warmUpSeconds: number
   readonly rows: ReadonlyArray<Row<R>>
 }
 
@@ -90,9 +95,6 @@ export interface Results<R extends Round = Round> {
   readonly seconds: number
   readonly cases: ReadonlyArray<CaseResult<R>>
 }
-
-/** The warm-up of every contender on the benchmarks page. V8 needs about this long to optimize the path of a call. */
-export const WARM_UP_SECONDS = 25
 
 export const EFFECT_DGEN = { id: "dgen", title: "effect-dgen" }
 

@@ -6,16 +6,17 @@ import { commitLock } from "../commitLock/benchmark.ts"
 import { diskReads } from "../diskReads/benchmark.ts"
 import { everyday } from "../everyday/benchmark.ts"
 import { fastPaths } from "../fastPaths/benchmark.ts"
-import { foundationDb } from "../foundationDb/benchmark.ts"
 import { idle } from "../idle/benchmark.ts"
 import { bulkJobs, dataJobs, jobs } from "../jobs/benchmark.ts"
 import { catchUp, retention } from "../largeStore/benchmark.ts"
 import { overload } from "../overload/benchmark.ts"
+import { TABLES } from "../report/tables.ts"
 import { steadyState } from "../steadyState/benchmark.ts"
 import { tenants } from "../tenants/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
+import { reads, width } from "../width/benchmark.ts"
 import { delayedWorkflows, workflows } from "../workflows/benchmark.ts"
-import { type Benchmark, WARM_UP_SECONDS } from "./benchmark.ts"
+import type { Benchmark } from "./benchmark.ts"
 
 export const BENCHMARKS: Record<string, Benchmark> = {
   carts,
@@ -34,28 +35,31 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   idle,
   tenants,
   coldStart,
-  foundationDb,
+  reads,
+  width,
   catchUp,
   retention,
   diskReads,
   fastPaths
 }
 
+export const DEFAULTS = { rounds: 3, seconds: 3 }
+
 const OPTIONS_HELP = `Options:
-  --rounds N        Measurements of each contender. Default: 3
-  --seconds N       Length of a measurement. Default: 10
-  --warm-up N       Seconds of load before the first measurement. Default: ${WARM_UP_SECONDS}, except for fastPaths, coldStart and tenants
+  --rounds N        Measurements of each contender. Default: ${DEFAULTS.rounds}, unless the benchmark has its own
+  --seconds N       Length of a measurement. Default: ${DEFAULTS.seconds}, unless the benchmark has its own
+  --warm-up N       Seconds of load before the first measurement. Default: until the rate stops rising, unless the case has its own
   --case LIST       Runs only these cases, separated by commas
   --only LIST       Runs only these contenders
   --processes N     Processes of each contender, each with the whole load of the case (jobs and workflows). Default: 1
   --url URL         A PostgreSQL server on which the user can create databases. Default: a temporary one in TMPDIR
   --slow-sync MS    Makes every disk sync slower (needs Linux and cc)
   --delay MS        Adds this time to every round trip to PostgreSQL, but not to Restate or Redis (needs Linux and cc)
-  --publish         Stores the results in bench/results, and renews the benchmarks page and the charts`
+  --publish         Stores the results in bench/results, and renews the pages and the charts`
 
 const OPTIONS = {
-  "rounds": { type: "string", default: "3" },
-  "seconds": { type: "string", default: "10" },
+  "rounds": { type: "string" },
+  "seconds": { type: "string" },
   "warm-up": { type: "string" },
   "case": { type: "string" },
   "only": { type: "string" },
@@ -92,8 +96,8 @@ const isIn = (list: string | undefined) => ({ id }: { readonly id: string }) => 
 export const parseRun = (names: ReadonlyArray<string>, args: Array<string>) => {
   const { values } = parseArgs({ args, options: OPTIONS })
   const options = {
-    rounds: parseCount("rounds", values.rounds),
-    seconds: parseCount("seconds", values.seconds),
+    ...values.rounds !== undefined && { rounds: parseCount("rounds", values.rounds) },
+    ...values.seconds !== undefined && { seconds: parseCount("seconds", values.seconds) },
     warmUpSeconds: values["warm-up"] === undefined ? undefined : parseCount("warm-up", values["warm-up"]),
     processes: parseCount("processes", values.processes),
     url: values.url,
@@ -116,8 +120,9 @@ export const parseRun = (names: ReadonlyArray<string>, args: Array<string>) => {
   }
   const fixed = names.filter((name) => !BENCHMARKS[name]!.takesProcesses)
   if (options.processes > 1 && fixed.length > 0) throw new Error(`--processes does not apply to ${fixed.join(", ")}`)
-  if (values.publish && names.includes("fastPaths")) {
-    throw new Error("The figures of fastPaths belong in its decision record, so leave out --publish")
+  const unpublished = names.filter((name) => !Object.hasOwn(TABLES, name))
+  if (values.publish && unpublished.length > 0) {
+    throw new Error(`No page shows ${unpublished.join(", ")}, so leave out --publish`)
   }
   const benchmarks = names.map((name) => {
     const cases = BENCHMARKS[name]!.cases

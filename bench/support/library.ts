@@ -1,14 +1,9 @@
 import { Layer, ManagedRuntime } from "effect"
-import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { fileURLToPath } from "node:url"
 
-const backendOf = (url: string) => {
-  if (url.startsWith("file:")) return SqliteBackend.layer({ filename: fileURLToPath(url) })
-  if (url.startsWith("foundationdb:")) {
-    return FoundationDbBackend.layer({ clusterFile: url.replace("foundationdb:", "") })
-  }
-  return PostgresBackend.layer({ url })
-}
+export const backendOf = (url: string) =>
+  url.startsWith("file:") ? SqliteBackend.layer({ filename: fileURLToPath(url) }) : PostgresBackend.layer({ url })
 
 /** Starts an application in one tenant, with the backend's default options. The URL's scheme selects the store. */
 export const startApplication = async <A, E>(url: string, application: Layer.Layer<A, E, Tenant.Tenant>) => {

@@ -1,7 +1,9 @@
 /** Runs a contender in processes of its own, so that it shares no heap, no compiled code and no crash with another. */
-import { type ChildProcess, fork } from "node:child_process"
+import { type ChildProcess, execFile, fork } from "node:child_process"
 import { once } from "node:events"
 import * as os from "node:os"
+import * as path from "node:path"
+import { promisify } from "node:util"
 import type { Environment, Running } from "./benchmark.ts"
 import { startDatabaseCosts } from "./databaseCosts.ts"
 import type { Tally } from "./load.ts"
@@ -9,6 +11,15 @@ import { percentile, sum } from "./statistics.ts"
 
 /** A process counts as hanging when its answer is this late. */
 const GRACE_SECONDS = 60
+
+/** Runs Node in the repository's root, until it ends. */
+export const runNode = (...args: Array<string>) =>
+  promisify(execFile)(process.execPath, args, { cwd: path.join(import.meta.dirname, "../.."), timeout: 120_000 })
+
+let built: Promise<unknown> | undefined
+
+/** Builds `dist/`, once in a run. */
+export const buildPackage = () => built ??= runNode("scripts/package/build.mjs")
 
 export const kill = async (child: ChildProcess): Promise<void> => {
   if (child.kill("SIGKILL")) await once(child, "exit")

@@ -1,8 +1,9 @@
 /** Counts what a measured process asks of its store, so that wasted work shows. */
 import { Effect, Layer } from "effect"
-import { Backend, PostgresBackend, Tenant } from "effect-dgen"
+import { Backend, Tenant } from "effect-dgen"
+import { backendOf } from "./library.ts"
 
-let requests = { attempts: 0, reads: 0, writes: 0 }
+let requests = { attempts: 0, reads: 0, rows: 0, writes: 0 }
 
 const countRequests = (driver: Backend.DriverTransaction): Backend.DriverTransaction => {
   requests.attempts++
@@ -15,11 +16,15 @@ const countRequests = (driver: Backend.DriverTransaction): Backend.DriverTransac
     close: () => driver.close(),
     get: (key) => {
       requests.reads++
+      requests.rows++
       return driver.get(key)
     },
     getRange: (begin, end, options) => {
       requests.reads++
-      return driver.getRange(begin, end, options)
+      return Effect.mapEager(driver.getRange(begin, end, options), (rows) => {
+        requests.rows += rows.length
+        return rows
+      })
     },
     commit: (request, onPreCommit) => {
       requests.writes += request.mutations.length
@@ -33,13 +38,13 @@ const counting = Layer.effect(
   Backend.Backend.useSync((backend) => ({ ...backend, begin: Effect.mapEager(backend.begin, countRequests) }))
 )
 
-/** A tenant on PostgreSQL whose requests are counted. */
+/** A tenant whose requests are counted. */
 export const countedTenant = (url: string) =>
-  Tenant.layer(["bench"]).pipe(Layer.provide(counting), Layer.provide(PostgresBackend.layer({ url })))
+  Tenant.layer(["bench"]).pipe(Layer.provide(counting), Layer.provide(backendOf(url)))
 
 /** Returns the counts since the last call. */
 export const takeRequests = () => {
   const taken = requests
-  requests = { attempts: 0, reads: 0, writes: 0 }
+  requests = { attempts: 0, reads: 0, rows: 0, writes: 0 }
   return taken
 }

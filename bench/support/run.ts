@@ -21,12 +21,16 @@ interface Entry {
   readonly cleanUp: AsyncDisposableStack
   readonly rounds: Array<Round>
   running?: Running
+  warmUpSeconds?: number
   error?: string
 }
 
 const root = path.join(import.meta.dirname, "../..")
 
 const elapsed = () => new Date(performance.now()).toISOString().slice(11, 19)
+
+/** Until autovacuum's first visit, PostgreSQL would keep the plans that it made for empty tables. */
+const analyze = (url: string) => queryOnce(url, "ANALYZE")
 
 const stop = (entry: Entry) => entry.cleanUp.disposeAsync().catch(console.error)
 
@@ -48,8 +52,32 @@ const takeTurns = async (
   }
 }
 
-const toRow = ({ contender: { title }, error, rounds }: Entry): Row =>
-  error === undefined ? { contender: title, rounds } : { contender: title, rounds: [], error }
+const toRow = ({ contender: { title }, error, rounds, warmUpSeconds = 0 }: Entry): Row =>
+  error === undefined ? { contender: title, warmUpSeconds, rounds } : { contender: title, rounds: [], error }
+
+/** A warm-up runs in slices, and ends after `flatSlices` in a row that were no faster than an earlier one. */
+export const WARM_UP = { sliceSeconds: 2, flatSlices: 3, maxSeconds: 24 }
+
+/** A smaller rise is noise. */
+const MIN_RISE = 1.02
+
+/** V8 needs far longer to optimize a framework than a few SQL statements. Returns the seconds of load. */
+const warmUpUntilFlat = async (running: Running, url: string): Promise<number> => {
+  let [seconds, flatSlices, bestRate] = [0, 0, 0]
+  while (flatSlices < WARM_UP.flatSlices && seconds < WARM_UP.maxSeconds) {
+    if (seconds === 2 * WARM_UP.sliceSeconds) await analyze(url)
+    const { rate } = await running.measure(WARM_UP.sliceSeconds)
+    seconds += WARM_UP.sliceSeconds
+    flatSlices = rate > MIN_RISE * bestRate ? 0 : flatSlices + 1
+    bestRate = Math.max(bestRate, rate)
+  }
+  return seconds
+}
+
+const warmUpFor = async (running: Running, url: string, seconds: number): Promise<number> => {
+  await Promise.all([running.warmUp(seconds), sleep(1_000 * seconds / 2).then(() => analyze(url))])
+  return seconds
+}
 
 const runCase = async (workload: Case, postgres: Postgres, options: RunOptions): Promise<CaseResult> => {
   console.error(`${elapsed()} ${workload.title}`)
@@ -62,9 +90,10 @@ const runCase = async (workload: Case, postgres: Postgres, options: RunOptions):
   await takeTurns(entries, "warm-up", async (entry) => {
     const environment = await postgres.makeEnvironment(entry.cleanUp)
     entry.running = await entry.contender.start(environment, options.processes)
-    // Until autovacuum's first visit, PostgreSQL would keep the plans that it made for empty tables.
-    const analyzing = sleep(1_000 * warmUpSeconds / 2).then(() => queryOnce(environment.url, "ANALYZE"))
-    await Promise.all([entry.running.warmUp(warmUpSeconds), analyzing])
+    entry.warmUpSeconds = warmUpSeconds === undefined
+      ? await warmUpUntilFlat(entry.running, environment.url)
+      : await warmUpFor(entry.running, environment.url, warmUpSeconds)
+    return `${entry.warmUpSeconds} s`
   })
   for (let number = 1; number <= options.rounds; number++) {
     await takeTurns(entries, `round ${number} of ${options.rounds}`, async ({ rounds, running }) => {
@@ -77,14 +106,15 @@ const runCase = async (workload: Case, postgres: Postgres, options: RunOptions):
   }
   await takeTurns(entries, "verification", ({ running }) => running!.verify())
   await Promise.all(entries.map(stop))
-  return { title: workload.title, warmUpSeconds, rows: entries.map(toRow) }
+  return { title: workload.title, rows: entries.map(toRow) }
 }
 
 const git = (...args: Array<string>) => spawnSync("git", args, { cwd: root, encoding: "utf8" }).stdout?.trim()
 
 export const describeCommit = (): string => {
   const commit = git("rev-parse", "--short=8", "HEAD") || "unknown"
-  return git("status", "--porcelain", "--", "src", "bench", ":!bench/results") ? `${commit}-modified` : commit
+  const code = ["src", "bench", ":!bench/results", ":!bench/README.md"]
+  return git("status", "--porcelain", "--", ...code) ? `${commit}-modified` : commit
 }
 
 const describeMachine = (): string =>

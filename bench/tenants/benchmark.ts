@@ -55,14 +55,15 @@ const startWith = (tenants: number): Contender["start"] => async (environment) =
 }
 
 export const tenants: Benchmark = {
-  about: "The memory and CPU time of 50, 200 and 500 tenants, always in one round",
+  about: "The memory and CPU time of 200 tenants, always in one round",
   packages: [],
+  hasOneRound: true,
   // The idle time includes one listing of the tenants.
-  fixedOptions: { rounds: 1, seconds: 20 },
-  cases: [50, 200, 500].map((count) => ({
-    id: `${count}`,
-    title: `${count} tenants`,
+  defaults: { seconds: 20 },
+  cases: [{
+    id: "200",
+    title: "200 tenants",
     warmUpSeconds: 0,
-    contenders: [{ ...EFFECT_DGEN, start: startWith(count) }]
-  }))
+    contenders: [{ ...EFFECT_DGEN, start: startWith(200) }]
+  }]
 }

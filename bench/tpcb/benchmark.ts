@@ -1,5 +1,5 @@
 /** The default transaction of pgbench, which resembles TPC-B: it changes an account, a teller and a branch, and logs that. */
-import { type Benchmark, type Contender, EFFECT_DGEN, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { startPgbench } from "./pgbench.ts"
 
@@ -24,7 +24,7 @@ export const tpcb: Benchmark = {
   about: "TPC-B, beside pgbench",
   packages: [],
   cases: [
-    { id: "one", title: "TPC-B, one branch", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(1) },
-    { id: "many", title: "TPC-B, ten branches", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(10) }
+    { id: "one", title: "TPC-B, one branch", contenders: contenders(1) },
+    { id: "many", title: "TPC-B, ten branches", contenders: contenders(10) }
   ]
 }

@@ -1,5 +1,5 @@
 /** A workflow of three empty steps, each durable before the next. The callers are in the worker's process. */
-import { type Benchmark, type Contender, EFFECT_DGEN, WARM_UP_SECONDS } from "../support/benchmark.ts"
+import { type Benchmark, type Contender, EFFECT_DGEN } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 
 const contenders = (callers: number): Array<Contender> => {
@@ -13,8 +13,8 @@ export const workflows: Benchmark = {
   packages: ["@dbos-inc/dbos-sdk"],
   takesProcesses: true,
   cases: [
-    { id: "many", title: "Workflows, 64 callers", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(64) },
-    { id: "one", title: "Workflows, one caller", warmUpSeconds: WARM_UP_SECONDS, contenders: contenders(1) }
+    { id: "many", title: "Workflows, 64 callers", contenders: contenders(64) },
+    { id: "one", title: "Workflows, one caller", contenders: contenders(1) }
   ]
 }
 
@@ -25,7 +25,6 @@ export const delayedWorkflows: Benchmark = {
   cases: [{
     id: "one",
     title: "Workflows, one caller, with a delay of 1 ms",
-    warmUpSeconds: WARM_UP_SECONDS,
     contenders: contenders(1)
   }]
 }

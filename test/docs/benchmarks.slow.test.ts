@@ -3,20 +3,22 @@ import { spawnSync } from "node:child_process"
 import { FAST_PATHS } from "../../bench/fastPaths/benchmark.ts"
 import { applyPatch } from "../../bench/fastPaths/patch.ts"
 import { compare } from "../../bench/report/comparison.ts"
-import { loadResults, renderFiles } from "../../bench/report/page.ts"
+import { loadResults, PAGES, renderFiles } from "../../bench/report/page.ts"
 import { TABLES } from "../../bench/report/tables.ts"
 import { RULES } from "../../bench/rules/benchmark.ts"
 import { parseRun } from "../../bench/support/commandLine.ts"
 import { read, root } from "./documents.ts"
 
-it("the benchmarks page and the charts show the stored results", () => {
+it("the pages and the charts show the stored results", () => {
   for (const [file, expected] of Object.entries(renderFiles())) {
     assert.strictEqual(read(file), expected, `${file} is out of date. Run npm run bench -- page`)
   }
 })
 
-it("every table of the benchmarks page has stored results", () => {
-  assert.notInclude(read("docs/reference/benchmarks.md"), "No results are stored")
+it("every published benchmark has stored results, and one table", () => {
+  const pages = PAGES.map(read).join("\n")
+  assert.notInclude(pages, "No results are stored")
+  for (const name of Object.keys(TABLES)) assert.lengthOf(pages.split(`<!-- generated: ${name} -->`), 2, name)
 })
 
 it("--help describes every benchmark of the page, and starts none", () => {
@@ -31,17 +33,19 @@ it("a benchmark refuses to publish only some of its contenders", () => {
   assert.throws(() => parseRun(["jobs"], ["--publish", "--only", "dgen"]), /every row/)
 })
 
+it("a benchmark that no page shows refuses to publish", () => {
+  assert.throws(() => parseRun(["carts", "width"], ["--publish"]), /No page shows width/)
+})
+
 it("the page and the chart name the commit of a benchmark that was published alone", () => {
   const files = renderFiles((name) => ({
     ...loadResults(name),
     ...name === "jobs" ? { commit: "newer", packages: ["effect@2"] } : { commit: "older", packages: ["effect@1"] },
-    machine: "a laptop",
-    rounds: 3,
-    seconds: 10
+    machine: "a laptop"
   }))
-  const [older, newer] = ["older", "newer"].map((commit) => `Commit ${commit}, 3 rounds of 10 s, a laptop`)
+  const [older, newer] = ["older", "newer"].map((commit) => `Commit ${commit}, a laptop`)
   const [chart, page] = [files["docs/images/benchmark.svg"]!, files["docs/reference/benchmarks.md"]!]
-  assert.include(chart, `>${older}: carts, bulkJobs, workflows, tpcb<`)
+  assert.include(chart, `>${older}: carts, bulkJobs, workflows<`)
   assert.include(chart, `>${newer}: jobs<`)
   assert.include(page, `- ${newer}: jobs\n  - \`effect@2\`\n`)
 })
@@ -84,7 +88,7 @@ it("the page lists a higher cost for the database as a loss, and the chart shows
     row("heavy", 50, { databaseMicros: 600, walBytes: 1_800 }),
     row("elsewhere", 50)
   ]
-  const cases = [{ title: "Case", warmUpSeconds: 25, rows }]
+  const cases = [{ title: "Case", rows }]
   const files = renderFiles((name) => ({ ...loadResults(name), ...name === "carts" && { cases } }))
   const page = files["docs/reference/benchmarks.md"]!
   const losses = ["0.50× the rate of lean", "1.50× the database CPU of lean", "3.0× the WAL of lean"]
@@ -105,7 +109,7 @@ it("a comparison begins with the fastest rival, and claims no win over an overla
     row("fast", 150, 200, 210),
     { ...row("broken"), error: "exited" }
   ]
-  assert.deepStrictEqual(compare({ title: "Case", warmUpSeconds: 1, rows }), [
+  assert.deepStrictEqual(compare({ title: "Case", rows }), [
     { rival: "fast", ratio: 0.5, verdict: "slower" },
     { rival: "close", ratio: 1.25, verdict: "level" },
     { rival: "slow", ratio: 2, verdict: "faster" }

@@ -25,6 +25,7 @@ export const tests = filesUnder("test", ".ts")
 export const markdown = [
   ...fs.readdirSync(root).filter((name) => name.endsWith(".md")).sort(),
   ".github/SECURITY.md",
+  "bench/README.md",
   "examples/README.md",
   ...["docs", "src", "test"].flatMap((folder) => filesUnder(folder, ".md"))
 ]

@@ -1,0 +1,77 @@
+/**
+ * What each feature costs through each interface, beside the SQL that a user would write instead. One caller repeats
+ * each operation. The figures are CPU times and counts, so they say something on a busy machine too.
+ */
+import { type Benchmark, type Case, EFFECT_DGEN, type Round } from "../support/benchmark.ts"
+import { buildPackage, startProcesses } from "../support/processes.ts"
+import { newSqliteUrl } from "../support/sql.ts"
+
+export interface Settings {
+  readonly url: string
+  /** The database of the references. */
+  readonly referenceUrl: string
+  readonly postmaster: number | undefined
+  readonly suite: "width" | "reads"
+}
+
+/** The cost of one operation. */
+export interface Cost {
+  /** The CPU time of Node's main thread, of the programs that it ran, and of PostgreSQL. */
+  readonly cpuMicros: number
+  /** The time for which Node's event loop waited. A poll shows here. */
+  readonly waitMicros: number
+  readonly roundTrips: number
+  /** The rows that the library has read. */
+  readonly rows: number
+}
+
+export interface Gap {
+  readonly title: string
+  readonly ours: Cost
+  readonly reference: Cost
+}
+
+export interface WidthRound extends Round {
+  readonly gaps: ReadonlyArray<Gap>
+}
+
+/** The time limit for filling the store, and for a round beyond its length. */
+const STEP_SECONDS = 180
+
+const onEachStore = (suite: Settings["suite"], warmUpSeconds: number) =>
+  ["SQLite", "PostgreSQL"].map((title): Case => ({
+    id: title.toLowerCase(),
+    title,
+    warmUpSeconds,
+    contenders: [{
+      ...EFFECT_DGEN,
+      start: async (environment) => {
+        if (suite === "width") await buildPackage()
+        const newUrl = () => title === "SQLite" ? newSqliteUrl(environment.folder) : environment.url
+        const postmaster = title === "SQLite" ? undefined : environment.postmaster
+        const settings = { suite, postmaster, referenceUrl: newUrl() }
+        const module = import.meta.resolve("./participant.ts")
+        const { runAll } = await startProcesses({ ...environment, url: newUrl() }, module, settings)
+        await runAll("prepare", undefined, STEP_SECONDS)
+        const measure = async (seconds: number): Promise<WidthRound> => {
+          const [tally] = await runAll<{ completed: 0; failures: 0; gaps: Array<Gap> }>("run", seconds, STEP_SECONDS)
+          return { rate: 0, failures: 0, gaps: tally!.gaps }
+        }
+        // A failed operation or a wrong answer ends the measured process, so there is nothing left to verify.
+        return { warmUp: measure, measure, verify: async () => {} }
+      }
+    }]
+  }))
+
+export const width: Benchmark = {
+  about: "The CPU time of each feature through each interface, at two sizes, beside SQL. Rebuilds dist/",
+  packages: [],
+  defaults: { seconds: 10 },
+  cases: onEachStore("width", 25)
+}
+
+export const reads: Benchmark = {
+  about: "The CPU time of an HTTP view of one number in a large state, beside node:http and SQL",
+  packages: [],
+  cases: onEachStore("reads", 10)
+}
