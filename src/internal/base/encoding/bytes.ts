@@ -30,7 +30,7 @@ const IdentityConstructor = function(target: object) {
 
 /**
  * Caches a key's latin1 string in a private field, which is invisible to other code and much faster than
- * `defineProperty`. It saves about a tenth of a call's CPU time (`docs/decisions/0077-fast-paths.md`).
+ * `defineProperty`. It saves a noticeable part of a call's CPU time (`docs/decisions/0077-fast-paths.md`).
  */
 class InternedKey extends IdentityConstructor {
   readonly #latin1: string
