@@ -50,4 +50,5 @@ export const compare = ({ rows }: CaseResult): Array<Comparison> => compareBy(ro
 export const compareCosts = ({ rows }: CaseResult, cost: Cost): Array<Comparison> =>
   compareBy(rows, (row) => costsOf(row, cost), "lower")
 
-export const formatRatio = (ratio: number): string => `${ratio.toFixed(ratio < 2 ? 2 : 1)}×`
+export const formatRatio = (ratio: number): string =>
+  `${ratio < 0.01 ? Number(ratio.toPrecision(1)) : ratio.toFixed(ratio < 2 ? 2 : 1)}×`

@@ -59,8 +59,8 @@ const listHeadlines = (load: typeof loadResults): string => {
   const lines = [["carts", "calls"], ["jobs", "jobs"], ["workflows", "workflows"]].map(([name, unit]) => {
     const result = load(name!).cases[0]!
     const rate = formatNumber(median(result.rows.filter(isOurs).flatMap(ratesOf)))
-    const ratios = compare(result).map(({ ratio, rival }) =>
-      `${formatRatio(ratio)} ${rival.replace(/, (.*)/, " ($1)")}`
+    const ratios = compare(result).map(({ ratio, rival }, index) =>
+      `${formatRatio(ratio)} ${index === 0 ? "the rate" : "that"} of ${rival.replace(/, (.*)/, " ($1)")}`
     )
     return `- **${result.title}:** ${rate} ${unit} a second. That is ${ratios.join(", ")}.`
   })

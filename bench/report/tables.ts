@@ -182,6 +182,9 @@ export const gapsOf = ({ cases }: Results<WidthRound>) =>
     })
   )
 
+const failedStores = ({ cases }: Results): Array<Array<string>> =>
+  cases.flatMap(({ rows: [row], title }) => row!.error === undefined ? [] : [[withProblems(title, row!)]])
+
 const readsTable = (results: Results<WidthRound>): string =>
   table(
     ["A view of one number", "effect-dgen's CPU, µs", "The route's CPU, µs", "Ratio", "Rows that effect-dgen reads"],
@@ -191,7 +194,7 @@ const readsTable = (results: Results<WidthRound>): string =>
       formatNumber(medianOf("reference", "cpuMicros")),
       formatRatio(ratio),
       formatNumber(Math.round(medianOf("ours", "rows")))
-    ])
+    ]).concat(failedStores(results))
   )
 
 const widthTable = (results: Results<WidthRound>): string =>
