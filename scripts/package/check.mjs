@@ -1,10 +1,12 @@
 // Tests the published package: packs it, lints it with publint and attw, and installs it into a temporary project. That
-// project is then compiled without `skipLibCheck`, and run. So is the starter.
+// project is then compiled without `skipLibCheck`, and run. So is the starter. The README's programs also run after
+// an installation from Git.
 import { spawnSync } from "node:child_process"
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs"
 import { join } from "node:path"
 import { checkBundles, checkCosts } from "./checkBundles.mjs"
 import { checkContents } from "./checkContents.mjs"
+import { checkReadme } from "./checkReadme.mjs"
 import { checkStarter } from "./checkStarter.mjs"
 import { folder, install, pack, run } from "./tarball.mjs"
 
@@ -140,5 +142,6 @@ for (const blocked of ["effect-dgen/internal/base/encoding/bytes", "effect-dgen/
 }
 await checkBundles(project)
 await checkCosts(project)
+checkReadme(tarball)
 if (!await checkStarter(tarball, ["node"])) process.exit(1)
 console.log("The package installs, compiles and runs")
