@@ -22,6 +22,7 @@
  *
  * @since 0.1.0
  */
+import * as Bytes from "effect/Bytes"
 import * as Result from "effect/Result"
 import { type Element, TupleError } from "./internal/base/encoding/tuple/element.ts"
 import * as Ranges from "./internal/base/encoding/tuple/ranges.ts"
@@ -189,14 +190,7 @@ export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => compareBytes(pack(a),
  * @since 0.1.0
  * @category ordering
  */
-export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => {
-  const shared = Math.min(a.length, b.length)
-  for (let i = 0; i < shared; i++) {
-    if (a[i] !== b[i]) return a[i]! < b[i]! ? -1 : 1
-  }
-  if (a.length === b.length) return 0
-  return a.length < b.length ? -1 : 1
-}
+export const compareBytes: (a: Uint8Array, b: Uint8Array) => -1 | 0 | 1 = Bytes.Order
 
 /**
  * Returns whether two keys contain the same bytes.
@@ -204,4 +198,4 @@ export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => {
  * @since 0.1.0
  * @category ordering
  */
-export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && compareBytes(a, b) === 0
+export const equalsBytes: (a: Uint8Array, b: Uint8Array) => boolean = Bytes.Equivalence
