@@ -72,6 +72,18 @@ describe("formatting of thrown values", () => {
     assert.include(formatCause(Cause.interrupt(1)), "interrupted")
     assert.isTrue(Cause.hasInterruptsOnly(sanitizeCause(Cause.interrupt(1))))
   })
+  it("the password field of an error is not printed, wherever the error is", () => {
+    class LoginFailed extends Data.TaggedError("LoginFailed")<{ message: string; password: string }> {}
+    const fields = { message: "login failed", password: "hunter2" }
+    for (const error of [Object.assign(new Error(), fields), new LoginFailed(fields)]) {
+      for (const value of [error, { error }, [error], new Error("outer", { cause: error })]) {
+        const cause = Cause.die(value)
+        const texts = [formatValue(value), formatThrown(value), formatCause(cause), Cause.pretty(sanitizeCause(cause))]
+        assert.include(texts.join(), "login failed")
+        assert.notInclude(texts.join(), "hunter2")
+      }
+    }
+  })
   it("formatting hides Redacted values", () => {
     for (const value of [Redacted.make("4111"), { card: Redacted.make("4111") }, [Redacted.make("4111")]]) {
       assert.notInclude(formatValue(value), "4111")
