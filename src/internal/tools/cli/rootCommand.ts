@@ -65,7 +65,8 @@ Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 not found, 4 deletion n
 deploy check also has 6 for a store that cannot be read, and 7 for a module without a usable layer.
 `
 
-const root = Command.make("effect-dgen").pipe(
+/** The tree of all commands. */
+export const root = Command.make("effect-dgen").pipe(
   Command.withDescription("Inspect and repair the servers, jobs and workflows in an effect-dgen store"),
   Command.withSubcommands([
     ...NOUNS.map(({ commands, noun, verbs }) =>
