@@ -97,3 +97,28 @@ it.live("a store that cannot be opened and a module without a layer each have th
       assert.strictEqual(exitCodeFor(error), code)
     }
   }))
+
+/** Runs the check in a process of its own, because Vitest would compile the module. */
+const checkWithNode = (file: string) =>
+  spawnSync(process.execPath, [MAIN, ...command(file)], { encoding: "utf8", timeout: 50_000, killSignal: "SIGKILL" })
+
+it.each([
+  ["an import that ends in .js", "js.mts", `export { default } from "./other.js"`],
+  ["an import without an extension", "bare.mts", `export { default } from "./other"`],
+  ["a path alias", "alias.mts", `export { default } from "@/other"`],
+  ["an enum", "enum.mts", "export enum Kind { A }"],
+  ["exports that a compiler turns into CommonJS", "common.cts", "export default 1"]
+])("deploy check names the two ways to load TypeScript with %s", (_, name, source) => {
+  save("other.ts", "export default 1")
+  const { status, stderr } = checkWithNode(save(name, source))
+  assert.match(stderr, /cannot import[^]*name the built file.*NODE_OPTIONS=--import=tsx/)
+  assert.strictEqual(status, 7)
+}, 60_000)
+
+it("deploy check does not advise a compiler for a missing file, or for an error that the module throws", () => {
+  for (const file of [path.join(folder, "missing.ts"), save("throws.mts", "throw new Error('no config')")]) {
+    const { stderr } = checkWithNode(file)
+    assert.include(stderr, "cannot import")
+    assert.notInclude(stderr, "tsx")
+  }
+}, 120_000)

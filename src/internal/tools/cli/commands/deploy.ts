@@ -8,6 +8,7 @@ import * as Console from "effect/Console"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Predicate from "effect/Predicate"
+import { existsSync } from "node:fs"
 import { pathToFileURL } from "node:url"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Deployment from "../../../../Deployment.ts"
@@ -29,10 +30,26 @@ const findDefaultLayer = (exports: unknown, depth = 1): Layer.Layer<never, never
   return findDefaultLayer(exports.default, depth + 1)
 }
 
+/**
+ * Node runs TypeScript only if removing the types is enough, and resolves imports without reading `tsconfig.json`. An error
+ * that the application's own code has thrown gets no advice.
+ */
+const adviceFor = (file: string, cause: unknown): string => {
+  const code = Predicate.hasProperty(cause, "code") ? String(cause.code) : ""
+  const isFromLoader = cause instanceof SyntaxError ||
+    /MODULE_NOT_FOUND$|^ERR_(?:UNSUPPORTED_|UNKNOWN_FILE_)/.test(code)
+  if (!isFromLoader || !/\.[cm]?tsx?$/.test(file) || !existsSync(file)) return ""
+  return "\nNode imports TypeScript without compiling it. If your code needs a compiler, build it and name the built " +
+    "file. Or install tsx, and put NODE_OPTIONS=--import=tsx before this command"
+}
+
 const importLayer = Effect.fnUntraced(function*(file: string) {
   const layer = yield* Effect.tryPromise({
     try: () => import(pathToFileURL(file).href).then(findDefaultLayer),
-    catch: (cause) => new Deployment.InvalidLayer({ message: `cannot import ${file}: ${formatThrownMessage(cause)}` })
+    catch: (cause) =>
+      new Deployment.InvalidLayer({
+        message: `cannot import ${file}: ${formatThrownMessage(cause)}${adviceFor(file, cause)}`
+      })
   })
   if (layer !== undefined) return layer
   return yield* new Deployment.InvalidLayer({
