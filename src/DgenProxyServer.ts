@@ -66,7 +66,7 @@ export type RpcHandlers<Name extends string, M, View extends string = never> = T
  */
 interface Options<Views, Events = never> {
   /**
-   * The function of each view that the group declares. It must be pure, and must not modify the state. It is not called
+   * The function of each view that the group declares. It must be pure, and receives a frozen state. It is not called
    * for a server that does not exist. If it throws, or if its result does not match the view's schema, the client
    * receives an `InternalError`.
    *

@@ -11,6 +11,7 @@ import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
 import { readResult } from "../core/client/awaitResult.ts"
 import { makeServerKeys, sendCasts } from "../core/client/client.ts"
 import { checkSendOptions } from "../core/client/sendOptions.ts"
+import { readLatestState } from "../core/instance/cachedReads.ts"
 import type { CastInput, Definition } from "../definition/model.ts"
 import type * as Erased from "../definition/types/erased.ts"
 import { changes } from "../extensions/changes/changes.ts"
@@ -18,7 +19,7 @@ import { emit } from "../features/events/emit.ts"
 import { streamEvents } from "../features/events/read.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { withServer } from "../storage/serverAccess.ts"
-import { readCurrentState, readHeader, withServerIdentity } from "../storage/state.ts"
+import { readHeader, withServerIdentity } from "../storage/state.ts"
 import type { ClientTarget } from "../storage/target.ts"
 import { withCallOptions, withoutOptions } from "./arguments.ts"
 import { makeCallMethod } from "./call.ts"
@@ -70,9 +71,7 @@ export const makeClientMethods = (
     timers: Effect.suspend(() => listTimers(target)),
     queueLength: Effect.suspend(() => runTransaction(tenant, (tx) => Queue.length(tx, keys), AS_REQUEST)),
     locked: Effect.suspend(() => withServerIdentity(target, transact(tenant, isLocked(keys), AS_REQUEST))),
-    state: Effect.suspend(() =>
-      withServerIdentity(target, transact(tenant, readCurrentState(definition, keys), AS_REQUEST))
-    ),
+    state: Effect.suspend(() => readLatestState(target, "own")),
     changes: Stream.suspend(() => changes(target))
   }
 }

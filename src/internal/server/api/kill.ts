@@ -37,6 +37,7 @@ import { isConflict } from "../../store/transaction/failures.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import { type ServerInstance, stopKilled } from "../core/instance/instance.ts"
+import { StateCache } from "../core/instance/stateCache.ts"
 import * as Replies from "../core/replies/replyCodec.ts"
 import { CallerSet } from "../core/replies/replyDelivery.ts"
 import { getEventLogKeys } from "../features/events/layout.ts"
@@ -157,6 +158,7 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   if (definition.hosted) tx.clear(keys.ref.readyKey)
   notifyDeleted(server, tx)
+  tx.onCommit.push(() => StateCache.of(server.tenant).drop(keys))
   return events !== "none"
 })
 

@@ -91,7 +91,7 @@ const readPage = Effect.fnUntraced(
       )
     }
     const states = query.states
-      ? yield* readStates(definition, decoded.map(({ stored }) => stored), operation)
+      ? yield* readStates(definition, decoded.map(({ stored }) => stored), operation, "scan")
       : undefined
     const items = decoded.map(({ item }, index) => states ? { ...item, ...toListedState(states[index]!) } : item)
     return { items, cursor: page.cursor }
@@ -138,7 +138,7 @@ export const makeQueryMethods = (
       return yield* Effect.die(new InvalidTuid({ server: definition.name, problem }))
     }
     const stored = Result.all(Array.from(tuids, (tuid) => encodeTuid(definition, tuid)))
-    const states = yield* readStates(definition, yield* Effect.orDie(Effect.fromResult(stored)), operation)
+    const states = yield* readStates(definition, yield* Effect.orDie(Effect.fromResult(stored)), operation, "own")
     return yield* Effect.fromResult(Result.all(states))
   })
   return {

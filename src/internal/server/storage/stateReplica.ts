@@ -3,8 +3,8 @@
  * the state's stored rows, in memory. The transactions of the same tenant layer hand it their writes, from which it
  * computes the rows of the next version.
  *
- * It holds bytes and not the server's cached state, for two reasons. That value is frozen, and a subscriber may change its own.
- * And the cache of a busy server is usually ahead of the version that a subscription has read, or behind it.
+ * A subscription needs it only if the state cache cannot serve a version. The cache of a busy server is often ahead of
+ * the version that a subscription has read, or behind it.
  *
  * Owner: the feed that loads the state for its subscribers, one load after another (`store/watches/feed.ts`).
  *
@@ -76,6 +76,13 @@ export class StateReplica {
     this.#unappliedBytes += change.bytes - (this.#unapplied.get(version)?.bytes ?? 0)
     this.#unapplied.set(version, change)
     if (this.#unappliedBytes > MAX_UNAPPLIED_BYTES) this.#dropChangesUpTo(version)
+  }
+
+  /** Forgets the rows of a server that was deleted. */
+  clear(): void {
+    this.#copy = undefined
+    this.#unapplied.clear()
+    this.#unappliedBytes = 0
   }
 
   /** Returns the state that `header` describes. It is decoded anew, so it shares no object with any other. */

@@ -68,13 +68,13 @@ const checkTenant = ({ service, tenant }: Serving): Effect.Effect<void> =>
   )
 
 /** Returns the client of the server that a request addresses, in the tenant of the serving layer. */
-export const openClient = (serving: Serving, exposure: Exposure, request: IncomingRequest) =>
+const openClient = (serving: Serving, exposure: Exposure, request: IncomingRequest) =>
   checkTenant(serving).pipe(
     Effect.andThen(findTuid(exposure, request)),
     Effect.flatMap((tuid) => Effect.provideContext(serving.service.client({ tuid }), serving.tenant))
   )
 
-/** Like `openClient`, for a subscription, which reads the store itself. */
+/** Like `openClient`, for a view or a subscription, which reads the store itself. */
 export const openTarget = Effect.fnUntraced(function*(serving: Serving, exposure: Exposure, request: IncomingRequest) {
   const definition = serving.service[DefinitionKey]
   const tenant = Context.get(serving.tenant, CurrentTenant)

@@ -4,7 +4,8 @@
  * invalid value is an internal error.
  *
  * A function that returns a plain value has seen only the state, so its subscribers share that value. An effect can use the
- * services of its request, such as the user, so neither the effect nor its result is ever shared.
+ * services of its request, such as the user, so neither the effect nor its result is ever shared. A single read always
+ * runs the function: its result may depend on the time, and would stay in memory as long as the cached state.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -18,14 +19,18 @@ import type { StateError } from "../../../../StateCodec.ts"
 import { backendError } from "../../../backend/shared/errors.ts"
 import { formatArgument, formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { hidingQuotedSecrets } from "../../../base/redaction/quotedSecrets.ts"
+import { readLatestState } from "../../../server/core/instance/cachedReads.ts"
+import { type Definition, DefinitionKey } from "../../../server/definition/model.ts"
 import { type StateInPeriod, subscribeInPeriod } from "../../../server/extensions/changes/changes.ts"
 import { type AccessPeriod, isIncarnationOver, isPeriodOver } from "../../../server/features/events/accessPeriod.ts"
+import { isFrozenError } from "../../../server/state/freeze.ts"
+import { copyState, shareState } from "../../../server/state/sharing.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { lastStoreError } from "../../../store/transaction/storeErrors.ts"
 import type * as Feed from "../../../store/watches/feed.ts"
 import { ServerNotFound } from "../definition/errors.ts"
 import { asEffect, type Exposure, isComputation } from "../definition/options.ts"
-import { type IncomingRequest, openClient, sanitizeFailure, type Serving } from "./forward.ts"
+import { type IncomingRequest, openTarget, sanitizeFailure, type Serving } from "./forward.ts"
 import { type Batch, type Element, END, type OpenReader, toElement } from "./subscriptions.ts"
 
 /** Default time limit of a read. It is the same as that of a call. */
@@ -38,8 +43,13 @@ interface ViewValue extends Element {
 
 const MISSING: ViewValue = { value: null, json: "null", digest: "" }
 
-/** Computes a view's value for a group's schema, with the services of the current request. */
-export type View = (schema: Schema.Top, state: unknown) => Effect.Effect<ViewValue>
+/** Computes a view's value for a group's schema from a frozen state, with the services of the current request. */
+export type View = (
+  schema: Schema.Top,
+  definition: Definition,
+  state: unknown,
+  reader: "request" | "subscriber"
+) => Effect.Effect<ViewValue>
 
 /** Validates the option `views` of a handler layer. Throws a `TypeError` that begins with `subject`. */
 export const compileViews = (subject: string, views: unknown = {}): ReadonlyMap<string, View> => {
@@ -68,6 +78,16 @@ export const requireSameViews = (
   }
 }
 
+/** Runs a view's function. One that changes its argument, as `sort` does, is run again with a copy of the state. */
+const runProjection = (project: (state: unknown) => unknown, definition: Definition, state: unknown): unknown => {
+  try {
+    return project(shareState(definition.state, state))
+  } catch (error) {
+    if (!isFrozenError(error)) throw error
+    return project(copyState(definition.state, state))
+  }
+}
+
 const compileView = (name: string, project: (state: unknown) => unknown): View => {
   // The subscribers of a server receive the same state object.
   const sharedValues = memoize((_schema: Schema.Top) => new WeakMap<object, ViewValue>())
@@ -75,19 +95,21 @@ const compileView = (name: string, project: (state: unknown) => unknown): View =
     const element = toElement(`the view "${name}"`, schema, value)
     return { ...element, digest: hash("sha256", element.json, "base64") }
   }
-  const compute: View = (schema, state) =>
+  const compute: View = (schema, definition, state, reader) =>
     Effect.suspend(() => {
-      const shared = sharedValues(schema).get(state as object)
+      const values = reader === "subscriber" ? sharedValues(schema) : undefined
+      const shared = values?.get(state as object)
       if (shared !== undefined) return Effect.succeed(shared)
-      const result = project(state)
+      const result = runProjection(project, definition, state)
       return Effect.mapEager(asEffect(`the view "${name}"`, result), (projected) => {
         const value = encode(schema, projected)
         // An effect can depend on the subscriber's services.
-        if (!isComputation(result) && Predicate.isObjectOrArray(state)) sharedValues(schema).set(state, value)
+        if (!isComputation(result) && Predicate.isObjectOrArray(state)) values?.set(state, value)
         return value
       })
     }) as Effect.Effect<ViewValue>
-  return (schema, state) => hidingQuotedSecrets(compute(schema, state), state, "defects")
+  return (schema, definition, state, reader) =>
+    hidingQuotedSecrets(compute(schema, definition, state, reader), state, "defects")
 }
 
 /** Fails a read that has timed out. The error is only logged, so it can name the store's last error. */
@@ -106,12 +128,13 @@ export const readView = (
   view: View
 ): Effect.Effect<unknown, unknown> => {
   const { limits: { timeout = READ_TIMEOUT_MILLIS }, server, tag } = exposure
-  return openClient(serving, exposure, incoming).pipe(
-    Effect.flatMap(({ state }) => Effect.catchTag(state, "StateError", Effect.die)),
+  const definition = serving.service[DefinitionKey]
+  return openTarget(serving, exposure, incoming).pipe(
+    Effect.flatMap((target) => Effect.catchTag(readLatestState(target, "shared"), "StateError", Effect.die)),
     Effect.flatMap((state) =>
       state === undefined
         ? Effect.fail(new ServerNotFound({ server, tag, tuid: formatValue(incoming.address) }))
-        : Effect.map(view(exposure.view!, state), ({ value }) => value)
+        : Effect.map(view(exposure.view!, definition, state, "request"), ({ value }) => value)
     ),
     Effect.timeoutOrElse({ duration: timeout, orElse: () => failWithTimeout(serving, timeout) }),
     Effect.catchCause(sanitizeFailure(exposure, incoming))
@@ -148,6 +171,7 @@ export const openView = (exposure: Exposure, view: View): OpenReader =>
       if (seen !== undefined && isPeriodOver(seen, period)) {
         return isIncarnationOver(seen, period) ? { ...toBatch(period, MISSING), isLast: true } : END
       }
-      return toBatch(period, state.value === undefined ? MISSING : yield* view(exposure.view!, state.value))
+      if (state.value === undefined) return toBatch(period, MISSING)
+      return toBatch(period, yield* view(exposure.view!, target.definition, state.value, "subscriber"))
     })
   })

@@ -7,17 +7,14 @@
  * 3. In strict mode, a whole state with such parts is compared with a snapshot taken when it was first passed to a
  *    handler, an action or a locked handler.
  */
-import * as BigDecimal from "effect/BigDecimal"
 import * as Cause from "effect/Cause"
-import * as DateTime from "effect/DateTime"
-import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { getStrictCodec, tryPackValue } from "../../../base/encoding/codec.ts"
 import { StrictMode } from "../../../store/transaction/strictMode.ts"
 import { StateChanged } from "../../definition/errors/errors.ts"
-import { containerOf } from "../../state/containers.ts"
 import { isFrozenError } from "../../state/freeze.ts"
+import { isUnchangeable } from "../../state/sharing.ts"
 import { undoChanges, type WatchedPart } from "../../state/unfrozenParts.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import type { ServerInstance } from "../instance/instance.ts"
@@ -98,19 +95,4 @@ const findMutation = (server: ServerInstance, state: unknown): string | undefine
   return previous === undefined || previous === snapshot
     ? undefined
     : "its contents changed after it was first passed to a handler"
-}
-
-const unchangeable = new WeakMap<object, boolean>()
-
-/** Returns whether a frozen state has no part that could still be changed. */
-const isUnchangeable = (value: unknown): boolean => {
-  if (typeof value !== "object" || value === null) return true
-  const cached = unchangeable.get(value)
-  if (cached !== undefined) return cached
-  // An invalid state can contain itself.
-  unchangeable.set(value, true)
-  const result = containerOf(value)?.partsOf(value).every(isUnchangeable) ??
-    (DateTime.isDateTime(value) || Duration.isDuration(value) || BigDecimal.isBigDecimal(value))
-  unchangeable.set(value, result)
-  return result
 }

@@ -13,6 +13,7 @@
  * 3. Entries count in the process's budget (`base/memory/cacheBudget.ts`). An eviction removes an entry that nobody
  *    holds.
  * 4. If a server has several instances, each holds an entry of its own, and `callTx` uses that of the newest.
+ * 5. A reader (`cachedReads.ts`) uses the state of a record if it can, and otherwise adds its own (`readEntries.ts`).
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -24,8 +25,12 @@ import { sharedWeakMap } from "../../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Definition } from "../../definition/model.ts"
 import * as StateCodec from "../../state/codec.ts"
+import { isUnchangeable } from "../../state/sharing.ts"
+import type { ServerHeader } from "../../storage/header.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { OutdatedState, type ServerRecord } from "../../storage/state.ts"
+import type { Recipient } from "../../storage/target.ts"
+import { ReadEntries } from "./readEntries.ts"
 
 /** What the eviction of a hosted server frees besides its state: its keys and the host's objects for running it. */
 const HOSTED_SERVER_BYTES = 5_000
@@ -35,6 +40,12 @@ const REMEASURE_FRACTION = 1 / 8
 
 /** The assumed ratio of heap to stored size for the encoded result of a migration. */
 const MIGRATED_HEAP_RATIO = 10
+
+/** Readers decode a smaller state each time, which is so quick that it is not worth an entry. */
+const MIN_READ_BYTES = 4_000
+
+/** Returns whether readers use the cache for a state. */
+export const isWorthCaching = ({ stateSize = 0 }: ServerHeader): boolean => stateSize >= MIN_READ_BYTES
 
 export type CachedState = Readonly<Pick<StateEntry, "definition" | "keys" | "record" | "isContended">>
 
@@ -128,16 +139,19 @@ const caches = sharedWeakMap<TenantRuntime["services"], StateCache>("stateCaches
 export class StateCache {
   readonly #entries: Entries = new Map()
   readonly #budget: CacheBudget
+  readonly #reads: ReadEntries
   #isClosed = false
 
-  constructor(budget: CacheBudget) {
+  constructor(tenant: TenantRuntime, budget: CacheBudget) {
     this.#budget = budget
+    this.#reads = new ReadEntries(tenant, budget)
   }
 
-  static of({ context, scope, services }: TenantRuntime): StateCache {
+  static of(tenant: TenantRuntime): StateCache {
+    const { context, scope, services } = tenant
     if (caches.has(services)) return caches.get(services)!
     // The transactions of a recovery have no context, and no scope that would empty their cache, so it keeps nothing.
-    const cache = new StateCache(Context.get(context ?? Context.empty(), CurrentCacheBudget))
+    const cache = new StateCache(tenant, Context.get(context ?? Context.empty(), CurrentCacheBudget))
     caches.set(services, cache)
     if (scope === undefined) cache.#close()
     else Effect.runFork(Scope.addFinalizer(scope, Effect.sync(() => cache.#close())))
@@ -166,8 +180,42 @@ export class StateCache {
     entry.recordUse()
   }
 
+  /** Returns the state that a writer has cached for `header`, unless a handler may have changed a part in place. */
+  findWritten({ definition, keys }: Recipient, header: ServerHeader): { readonly state: unknown } | undefined {
+    const entry = this.get(keys)
+    const record = entry?.definition === definition ? entry.record : undefined
+    if (record?.header.version !== header.version || !isWorthCaching(header)) return undefined
+    if (!isUnchangeable(record.state)) return undefined
+    entry!.recordUse()
+    return record
+  }
+
+  /** Returns the state that a reader has cached for `header`. */
+  findRead(server: Recipient, header: ServerHeader): { readonly state: unknown } | undefined {
+    return this.#reads.find(server, header)
+  }
+
+  /** Returns whether a reader will probably find the state here, and so need not prefetch its rows. */
+  isLikelyCached(server: Recipient): boolean {
+    const record = this.get(server.keys)?.record
+    return this.#reads.has(server) || record !== undefined && isWorthCaching(record.header)
+  }
+
+  setRead(server: Recipient, header: ServerHeader, state: unknown): void {
+    if (!this.#isClosed) this.#reads.set(server, header, state)
+  }
+
+  /** Drops the states of a server that was deleted. */
+  drop(keys: ServerKeys): void {
+    this.#reads.drop(keys)
+    const entry = this.get(keys)
+    entry?.drop()
+    if (entry?.isHeld === false) entry.close()
+  }
+
   #close(): void {
     this.#isClosed = true
+    this.#reads.clear()
     for (const entry of this.#entries.values()) if (!entry.isHeld) entry.close()
   }
 }

@@ -218,16 +218,18 @@ export interface Client<M, State, Event = never> extends EventClient<Event> {
   readonly queueLength: Effect.Effect<number, BackendError>
   /** Whether the server is locked. */
   readonly locked: Effect.Effect<boolean, StateError | BackendError>
-  /** The stored state, or `undefined` if the server has none, for example because it was never started. */
+  /**
+   * A copy of the stored state, or `undefined` if the server has none, for example because it was never started. If this
+   * process has the state in its cache, it reads only the state's version from the store.
+   */
   readonly state: Effect.Effect<State | undefined, StateError | BackendError>
   /**
    * The current state, and then the latest state after each change by any process. `undefined` means that the server
    * does not exist. The stream may skip intermediate states, emits only durable ones, and never ends by itself.
    *
    * It waits during an outage of the store. It fails with `StateError` if a state cannot be decoded, and with
-   * `BackendError` if the store fails permanently or the tenant layer closes. Subscribers of one server share the
-   * emitted objects, so they must not modify them. After the store has lost commits, the stream goes back to the
-   * store's current state.
+   * `BackendError` if the store fails permanently or the tenant layer closes. Each subscriber receives its own copy
+   * of a state. After the store has lost commits, the stream goes back to the store's current state.
    *
    * **Example** (Waiting for a state)
    *

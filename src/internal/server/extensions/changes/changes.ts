@@ -1,8 +1,11 @@
 /**
  * The stream of a server's states (`changes`). The subscribers in a tenant layer share a feed, so that a change is
  * loaded once. The feed watches the server's header, the row with the state's version, and loads the state only if that
- * version differs. It reads no rows if this tenant layer has made the change (`storage/stateReplica.ts`). Feeds belong to
- * a definition object, because two definitions with one name can decode a state differently.
+ * version differs. It takes that version from the state cache if it can. Otherwise it decodes all rows, which it need not
+ * read if this tenant layer has made the change (`storage/stateReplica.ts`). Feeds belong to a definition object, because
+ * two definitions with one name can decode a state differently.
+ *
+ * A feed's state is frozen and shared, so application code receives it only through `state/sharing.ts`.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -12,10 +15,13 @@ import type { StateError } from "../../../../StateCodec.ts"
 import { recordMetricSync } from "../../../base/telemetry/metrics.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
 import * as Feed from "../../../store/watches/feed.ts"
+import { keepRead } from "../../core/instance/cachedReads.ts"
+import { StateCache } from "../../core/instance/stateCache.ts"
 import { getServerMetrics } from "../../definition/metrics.ts"
 import type { Definition } from "../../definition/model.ts"
 import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../../features/events/accessPeriod.ts"
-import { tryDecode } from "../../storage/header.ts"
+import { copyState } from "../../state/sharing.ts"
+import { type ServerHeader, tryDecode } from "../../storage/header.ts"
 import { decodeHeader, withServerIdentity } from "../../storage/state.ts"
 import { StateReplica } from "../../storage/stateReplica.ts"
 import type { ClientTarget } from "../../storage/target.ts"
@@ -24,7 +30,12 @@ const MISSING: Feed.Snapshot<unknown> = { version: "", value: undefined }
 
 /** Takes the target apart, because a handle's target is its whole server instance, which the feed must not retain. */
 const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<unknown, StateError> => {
+  const server = { definition, keys }
   const replica = new StateReplica(keys)
+  const cache = StateCache.of(tenant)
+  /** A first load leaves a writer's state aside, because the replica needs the rows that later writes will change. */
+  const findCached = (header: ServerHeader, isFirst: boolean) =>
+    (isFirst ? undefined : cache.findWritten(server, header)) ?? cache.findRead(server, header)
   return {
     definition,
     key: keys.header,
@@ -34,13 +45,20 @@ const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<un
       return header?.version === previous?.version ? 0 : header?.stateSize ?? 0
     },
     load: (tx, bytes, previous) => {
-      if (bytes === undefined) return Effect.succeed(MISSING)
+      if (bytes === undefined) {
+        replica.clear()
+        return Effect.succeed(MISSING)
+      }
       const snapshot = Effect.flatMap(decodeHeader(bytes), (header) => {
         if (header.version === previous?.version) return Effect.succeed(previous)
         tx.onCommit.push(() => recordMetricSync(getServerMetrics(definition.name).subscriptionLoads, 1, tenant.context))
-        return Effect.map(replica.read(definition, header), (value) => ({ version: header.version, value }))
+        const cached = findCached(header, previous?.value === undefined)
+        const state = cached === undefined
+          ? Effect.map(replica.read(definition, header), (state) => keepRead(tx, server, header, state))
+          : Effect.succeed(cached.state)
+        return Effect.map(state, (value) => ({ version: header.version, value }))
       })
-      return withServerIdentity({ definition, keys }, snapshot)
+      return withServerIdentity(server, snapshot)
     }
   }
 }
@@ -57,7 +75,7 @@ const endWithRemoval = (target: ClientTarget) => {
   let latest: unknown
   const states = Stream.map(Feed.stream(target.tenant, stateSource(target)), (state) => {
     latest = state
-    return state
+    return copyState(target.definition.state, state)
   })
   return Stream.catch(states, (error) => {
     const isDeleted = latest !== undefined && target.tenant.recovery.finalError?.reason._tag === "Closed"

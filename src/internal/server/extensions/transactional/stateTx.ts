@@ -8,7 +8,7 @@
  * 1. A state is read after its _header_, the row that describes it, and a concurrent `callTx` of the same transaction
  *    must not change the state in between. So the transaction's other fibers wait meanwhile (`exclusiveSection`). The
  *    rows are prefetched before that, so that concurrent readers share the round trip.
- * 2. The states are decoded for this reader and enter no cache, because application code may modify them.
+ * 2. The states share no object with the cache, because application code may modify them.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -16,20 +16,24 @@ import type * as Result from "effect/Result"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { exclusiveSection } from "../../../store/transaction/attempt/exclusiveSection.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { calleeStateErrors } from "../../core/handlers/backpressure.ts"
 import { CurrentInvoker } from "../../core/handlers/purity.ts"
+import { type ReadMode, readThroughCache } from "../../core/instance/cachedReads.ts"
+import { StateCache } from "../../core/instance/stateCache.ts"
 import type { Definition } from "../../definition/model.ts"
 import { ServerKeys } from "../../storage/layout.ts"
-import { firstStateRows, isLikelySplit, readCurrentState, withServerIdentity } from "../../storage/state.ts"
+import { firstStateRows, isLikelySplit } from "../../storage/state.ts"
 import { findCycle } from "./callTx.ts"
 
 /** Returns the state of each server or its error. A server without a state has `undefined`. The tuids are in their stored form. */
 export const readStates = (
   definition: Definition,
   tuids: ReadonlyArray<Tuple.Tuple>,
-  operation: string
+  operation: string,
+  mode: Exclude<ReadMode, "shared">
 ): Effect.Effect<Array<Result.Result<unknown, StateError>>, never, Transaction> =>
   withAttempt((tx, context) => {
     const servers = tuids.map((tuid) => ({ definition, keys: new ServerKeys(tx.prefix, tuid, definition) }))
@@ -44,7 +48,7 @@ export const readStates = (
     const readAll = Effect.forEach(
       servers,
       (server) =>
-        withServerIdentity(server, readCurrentState(definition, server.keys)).pipe(
+        readThroughCache(server, mode).pipe(
           // If a handler fails with this error, its message then counts as blocked by another server.
           Effect.tapError((error) => Effect.sync(() => calleeStateErrors.add(error))),
           Effect.result
@@ -52,7 +56,13 @@ export const readStates = (
       { concurrency: "unbounded" }
     )
     const isSplit = isLikelySplit(tx, definition)
-    const reads = () => servers.flatMap(({ keys }) => isSplit ? [keys.header, firstStateRows(keys)] : [keys.header])
+    const cache = StateCache.of(tx.keyspace as TenantRuntime)
+    const reads = () =>
+      servers.flatMap((server) =>
+        isSplit && !cache.isLikelyCached(server)
+          ? [server.keys.header, firstStateRows(server.keys)]
+          : [server.keys.header]
+      )
     return tx.prefetch(reads).pipe(
       Effect.andThen(
         exclusiveSection(
