@@ -58,6 +58,7 @@ import type { CheckProgress, Finding } from "./internal/tools/admin/check/findin
 import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
 import type { KeyAdmin } from "./internal/tools/admin/concurrencyKeys/operations.ts"
 import * as TupleSyntax from "./internal/tools/admin/display/tupleSyntax.ts"
+import type { JobGuardOptions } from "./internal/tools/admin/jobs/confirmed.ts"
 import type { JobTypeRow } from "./internal/tools/admin/jobs/jobTypes.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs/operations.ts"
 import * as ScheduleAdmin from "./internal/tools/admin/jobs/schedules.ts"
@@ -343,7 +344,8 @@ export const servers: {
    */
   readonly unlock: (
     definition: string,
-    tuid: Tuple.Tuple
+    tuid: Tuple.Tuple,
+    options?: ServerAdmin.UnlockOptions
   ) => Effect.Effect<boolean, LookupError | OperationRefused, Transaction>
 
   /**
@@ -354,7 +356,8 @@ export const servers: {
    */
   readonly kill: (
     definition: string,
-    tuid: Tuple.Tuple
+    tuid: Tuple.Tuple,
+    options?: ServerAdmin.KillOptions
   ) => Effect.Effect<void, LookupError | BackendError, Tenant>
 
   /**
@@ -395,7 +398,8 @@ export const servers: {
   readonly cancelTimer: (
     definition: string,
     tuid: Tuple.Tuple,
-    id: string
+    id: string,
+    options?: ServerAdmin.CancelTimerOptions
   ) => Effect.Effect<void, LookupError, Transaction>
 
   /**
@@ -486,7 +490,8 @@ export const deadLetters: {
    */
   readonly requeueAll: (
     definition: string,
-    tuid: Tuple.Tuple
+    tuid: Tuple.Tuple,
+    options?: ServerAdmin.BulkDeadLetterOptions
   ) => Effect.Effect<UnstableShape<RequeueAllResult>, LookupError | OperationRefused | BackendError, Tenant>
 
   /** Permanently deletes a dead letter. Check a call first, as for `requeue`. Fails with `NameNotFound` for an unknown id. */
@@ -499,7 +504,8 @@ export const deadLetters: {
   /** Permanently deletes all dead letters of a server and returns their number. Runs its own transactions. */
   readonly removeAll: (
     definition: string,
-    tuid: Tuple.Tuple
+    tuid: Tuple.Tuple,
+    options?: ServerAdmin.BulkDeadLetterOptions
   ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 } = toFunctions(deadLetterOperations)
 
@@ -555,7 +561,8 @@ export const jobs: KeyAdmin<Tuple.Element> & {
    */
   readonly cancel: (
     type: Tuple.Element,
-    id: Tuple.Element
+    id: Tuple.Element,
+    options?: JobGuardOptions
   ) => Effect.Effect<State, LookupError | JobNotFound, Transaction>
 
   /**
@@ -594,7 +601,8 @@ export const jobs: KeyAdmin<Tuple.Element> & {
    */
   readonly remove: (
     type: Tuple.Element,
-    id: Tuple.Element
+    id: Tuple.Element,
+    options?: JobGuardOptions
   ) => Effect.Effect<void, LookupError | JobNotFound, Transaction>
 
   /**
@@ -602,11 +610,12 @@ export const jobs: KeyAdmin<Tuple.Element> & {
    * A job that is added or changes its state meanwhile can remain, so pause the tenant if none may run.
    *
    * For the type of a durable action, the actions that wait behind an earlier one count as pending jobs. They are deleted
-   * first, so a server receives their `onEnd` before that of the earlier action. Actions with other tags remain.
+   * first, so a server receives their `onEnd` before that of the earlier action. Actions with other tags remain. `asOf` does
+   * not apply to them, so the operation fails with `InvalidOption` if there are more than `maxWaiting`.
    */
   readonly removeAll: (
     type: Tuple.Element,
-    options?: JobAdmin.BulkJobOptions
+    options?: JobAdmin.BulkJobOptions & { readonly maxWaiting?: number }
   ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 
   /** Pauses a job type, so that no process claims its jobs. Running jobs continue. */
@@ -658,6 +667,9 @@ export const schedules: {
    * A process that runs the schedule adds the job. If there is no such process, the request waits. With `overlap: "skip"`, it
    * also waits until the previous job has ended. Fails with `InvalidOption` if 100 requests are already waiting.
    *
+   * `requestedAt` sets the request time, and acts as an idempotency key: a second request with the same time adds no run, as
+   * long as the first one waits, its job exists, or that job was the schedule's latest.
+   *
    * With `at`, it runs a past occurrence that got no job. The job has the id, the data and the idempotency key of that
    * occurrence. The operation then also fails with `InvalidOption` if:
    *
@@ -670,7 +682,11 @@ export const schedules: {
   readonly run: (
     type: Tuple.Element,
     name: string,
-    options?: { readonly at?: DateTime.DateTime.Input; readonly force?: boolean | undefined }
+    options?: {
+      readonly at?: DateTime.DateTime.Input
+      readonly force?: boolean | undefined
+      readonly requestedAt?: DateTime.DateTime.Input
+    }
   ) => Effect.Effect<readonly [name: string, millis: number], LookupError, Transaction>
 } = toFunctions(ScheduleAdmin.scheduleOperations)
 

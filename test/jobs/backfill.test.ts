@@ -170,7 +170,7 @@ describe("a backfill", () => {
       )
       assert.match(
         notes.join(""),
-        /may have run already.*\nRequested a run of the schedule report for 2030-01-15T12:01:00/
+        /may have run already.*\nRequested a run of the schedule "report" of job type .* for 2030-01-15T12:01:00/
       )
       yield* Effect.sleep(100)
       assert.deepStrictEqual(runs.at(-1), runs[0])

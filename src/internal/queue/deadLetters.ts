@@ -110,8 +110,22 @@ const hasCaller = ({ message }: DeadLetterRow): boolean => tryDecode(message)?.c
 /** Number of dead letters that one transaction of `requeueAll` reads. */
 const REQUEUE_BATCH_SIZE = 100
 
-/** Returns the commit version in a dead letter's id, or -1 if the id is not a versionstamp. */
-const commitVersion = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
+/** Returns whether an id is a versionstamp. Such ids sort in the order in which their dead letters were written. */
+export const isOrderedId = (id: unknown): id is string => typeof id === "string" && /^(?!f{20})[0-9a-f]{24}$/.test(id)
+
+/** Returns an id that sorts after those of the present dead letters, and before those of all later ones. */
+export const readLastId = (tx: Attempt): Effect.Effect<string> =>
+  Effect.map(tx.readVersion, (version) => `${version.toString(16).padStart(16, "0")}ffffffff`)
+
+/** Returns whether a dead letter was written no later than the one with the id `upTo`. One with a damaged key was. */
+export const isUpTo = ({ id }: DeadLetterRow, upTo: string): boolean => !isOrderedId(id) || id <= upTo
+
+/** The options of the operations on all dead letters. */
+export interface BulkOptions {
+  /** Leaves the dead letters after the one with this id. */
+  readonly upTo?: string | undefined
+  readonly onProgress?: ((changed: number, examined?: number) => void) | undefined
+}
 
 /**
  * What a requeue of all dead letters has done.
@@ -131,17 +145,16 @@ export interface RequeueAllResult {
  */
 export const requeueAll = Effect.fnUntraced(function*<E, R>(
   transact: <A>(body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A>) => Effect.Effect<A, E, R>,
-  onProgress?: (requeued: number, examined?: number) => void
+  { onProgress, upTo }: BulkOptions = {}
 ): Effect.fn.Return<RequeueAllResult, E, R> {
   // Later dead letters are left out, so that the loop ends even if the messages fail again.
-  const startVersion = yield* transact((tx) => tx.readVersion)
+  const lastAtStart = yield* transact(readLastId)
+  const last = upTo !== undefined && upTo < lastAtStart ? upTo : lastAtStart
   let [requeued, callsLeft] = [0, 0]
   let after: string | undefined
   for (;;) {
     const { count, rows } = yield* transact(Effect.fnUntraced(function*(tx, keys) {
-      const rows = (yield* peek(tx, keys, REQUEUE_BATCH_SIZE, after)).filter(({ id }) =>
-        commitVersion(id) <= startVersion
-      )
+      const rows = (yield* peek(tx, keys, REQUEUE_BATCH_SIZE, after)).filter((row) => isUpTo(row, last))
       const others = rows.filter((row) => !hasCaller(row))
       for (const { id } of others) yield* requeue(tx, keys, id)
       return { rows, count: others.length }

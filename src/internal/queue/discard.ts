@@ -35,44 +35,59 @@ export const discardDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Eff
 interface Progress {
   readonly count: number
   readonly cursor: string | undefined
+  readonly isDone: boolean
 }
+
+/** Deletes the oldest dead letters one by one, because those after `upTo` must stay. */
+const discardOldest = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, upTo: string) {
+  const oldest = (yield* DeadLetters.peek(tx, keys, PAGE_LETTERS, undefined)).filter((row) =>
+    DeadLetters.isUpTo(row, upTo)
+  )
+  const removed = yield* Effect.filter(oldest, ({ id }) => removeDeadLetter(tx, keys, id))
+  yield* keys.timers.afterRelease(tx)
+  return { count: removed.length, cursor: undefined, isDone: removed.length === 0 }
+})
 
 /**
  * One transaction can clear all dead letters at once, but cannot read them all to release their timers. So each page
  * but the last deletes only the dead letters that timers have sent, and the last page clears all that remain. If the
  * server has no timer to release, no page is read.
  */
-const discardPage = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, from: string | undefined) {
-  const counter = DeadLetterCount.prefixOf(keys)
-  if (yield* keys.timers.mayHaveFired(tx)) {
-    const { cursor, items } = yield* DeadLetters.page(tx, keys, { limit: PAGE_LETTERS, cursor: from })
-    if (cursor !== undefined) {
-      const fired = items.filter(({ message }) => Envelopes.tryDecode(message)?.timer !== undefined)
-      const removed = yield* Effect.filter(fired, ({ id }) => removeDeadLetter(tx, keys, id))
-      return { count: removed.length, cursor }
+const discardPage = Effect.fnUntraced(
+  function*(tx: Attempt, keys: QueueKeys, from: string | undefined, upTo: string | undefined) {
+    const hasLater = upTo !== undefined && (yield* DeadLetters.peek(tx, keys, 1, upTo)).length > 0
+    if (hasLater) return yield* discardOldest(tx, keys, upTo)
+    const counter = DeadLetterCount.prefixOf(keys)
+    if (yield* keys.timers.mayHaveFired(tx)) {
+      const { cursor, items } = yield* DeadLetters.page(tx, keys, { limit: PAGE_LETTERS, cursor: from })
+      if (cursor !== undefined) {
+        const fired = items.filter(({ message }) => Envelopes.tryDecode(message)?.timer !== undefined)
+        const removed = yield* Effect.filter(fired, ({ id }) => removeDeadLetter(tx, keys, id))
+        return { count: removed.length, cursor, isDone: false }
+      }
+      // The page is a snapshot read, and no dead letter may be added or requeued unseen.
+      tx.addReadConflict(singleKeyRange(counter))
+      for (const { message } of items) yield* releaseTimer(tx, keys, message)
     }
-    // The page is a snapshot read, and no dead letter may be added or requeued unseen.
-    tx.addReadConflict(singleKeyRange(counter))
-    for (const { message } of items) yield* releaseTimer(tx, keys, message)
+    yield* keys.timers.afterRelease(tx)
+    const count = yield* Queue.count(tx, counter)
+    DeadLetters.purge(tx, keys)
+    return { count, cursor: undefined, isDone: true }
   }
-  yield* keys.timers.afterRelease(tx)
-  const count = yield* Queue.count(tx, counter)
-  DeadLetters.purge(tx, keys)
-  return { count, cursor: undefined }
-})
+)
 
 /** Deletes all dead letters, and returns their number. `transact` runs one transaction on their queue. */
 export const discardDeadLetters = Effect.fnUntraced(function*<E, R>(
   transact: (body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<Progress>) => Effect.Effect<Progress, E, R>,
-  onProgress?: (total: number) => void
+  { onProgress, upTo }: DeadLetters.BulkOptions = {}
 ) {
   let total = 0
   let from: string | undefined
   for (;;) {
-    const { count, cursor }: Progress = yield* transact((tx, keys) => discardPage(tx, keys, from))
+    const { count, cursor, isDone }: Progress = yield* transact((tx, keys) => discardPage(tx, keys, from, upTo))
     total += count
     onProgress?.(total)
-    if (cursor === undefined) return total
+    if (isDone) return total
     from = cursor
   }
 })

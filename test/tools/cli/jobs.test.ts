@@ -23,8 +23,8 @@ it.live("the CLI finds, requeues and removes only the jobs with a prefix, and sh
     for (const flag of ["--prefix=", "--prefix ", "--prefix", "--prefix=[]", `--prefix=["acme"`, "--prefx=acme"]) {
       yield* Effect.flip(remove(flag))
     }
-    assert.strictEqual(yield* remove("--prefix=7"), "Removed 0 jobs with the id prefix [7].\n")
-    assert.strictEqual(yield* remove(`--prefix="7"`), `Removed 2 jobs with the id prefix ["7"].\n`)
+    assert.strictEqual(yield* remove("--prefix=7"), `Removed 0 jobs of type "deliveries" with the id prefix [7].\n`)
+    assert.strictEqual(yield* remove(`--prefix="7"`), `Removed 2 jobs of type "deliveries" with the id prefix ["7"].\n`)
     yield* cli("jobs requeue-all deliveries --prefix acme")
     assert.deepInclude(yield* Tenant.transact(Deliveries.counts), { pending: 2, dead: 2 })
     assert.match(yield* cli("audit list"), /jobs.requeueAll .*prefix.*\["acme"]/)
@@ -45,12 +45,15 @@ it.live("the CLI cancels a job, shows it as cancelled, and does not requeue it w
     yield* Tenant.transact(Effect.all([Copies.add("running", null), Copies.add("waiting", null)]))
     yield* Copies.accept()
     assert.include(yield* cli("jobs cancel copies running --yes"), "to stop")
-    assert.strictEqual(yield* cli("jobs cancel copies waiting --yes"), `Cancelled the job "waiting".\n`)
+    assert.strictEqual(
+      yield* cli("jobs cancel copies waiting --yes"),
+      `Cancelled the job "waiting" of type "copies".\n`
+    )
     assert.match(yield* cli("jobs list copies"), /"running" +cancelling .*\n"waiting" +cancelled /)
     assert.notInclude(yield* cli("jobs list copies --without-cancelled"), "waiting")
     assert.match(yield* cli("jobs get copies waiting"), /state:? +cancelled/)
     assert.match(yield* cli("jobs types"), /DEAD +CANCELLED.*\n"copies" +0 +0 +1 +0 +0 +1 /)
-    assert.include(yield* cli("jobs requeue-all copies"), "Requeued 0 jobs.")
+    assert.include(yield* cli("jobs requeue-all copies"), `Requeued 0 jobs of type "copies". Skipped 1 cancelled job.`)
   }).pipe(Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])]))
 })
 
@@ -68,10 +71,13 @@ it.live("the CLI says how many jobs have been dead for over 30 days, and requeue
     yield* Effect.provideService(inStore(failDeliveries("old", 2, 503)), Clock.Clock, offsetClock)
     yield* inStore(failDeliveries("new", 1, 503))
     assert.include(String(yield* Effect.flip(cli(`jobs requeue deliveries ["old","hook",1]`))), "--force")
-    assert.include(yield* cli("jobs requeue-all deliveries"), "Requeued 1 job. Skipped 2 jobs that have been dead")
+    assert.include(
+      yield* cli("jobs requeue-all deliveries"),
+      `Requeued 1 job of type "deliveries". Skipped 2 jobs that have been dead`
+    )
     assert.match(notes.join(), /This requeues 1 job\. .* It skips 2 jobs that have been dead for over 30 days/)
     assert.include(yield* cli(`jobs requeue deliveries ["old","hook",1] --force`), "Requeued the job")
-    assert.strictEqual(yield* cli("jobs requeue-all deliveries --force"), "Requeued 1 job.\n")
+    assert.strictEqual(yield* cli("jobs requeue-all deliveries --force"), `Requeued 1 job of type "deliveries".\n`)
   }).pipe(Effect.provide(Logger.layer([])))
 })
 
@@ -107,12 +113,18 @@ it.live("the CLI says what a job waits for, where a search continues, and what a
     assert.include(yield* cli(`jobs get deliveries ["acme","hook",0]`), pause)
     assert.strictEqual(
       yield* cli("jobs remove-all deliveries --state running --yes"),
-      "Removed 0 jobs. The type still has 1 pending job and 0 running jobs.\n"
+      `Removed 0 jobs of type "deliveries". The type still has 1 pending job and 0 running jobs.\n`
     )
 
     const requeueAll = (flags = "") => cli(`jobs requeue-all deliveries --yes${flags}`)
-    assert.strictEqual(yield* requeueAll(), `Requeued 2 jobs. At least one pending job still waits for ${pause}.\n`)
-    assert.strictEqual(yield* requeueAll(" --prefix zeta"), `Requeued 0 jobs with the id prefix ["zeta"].\n`)
+    assert.strictEqual(
+      yield* requeueAll(),
+      `Requeued 2 jobs of type "deliveries". At least one pending job still waits for ${pause}.\n`
+    )
+    assert.strictEqual(
+      yield* requeueAll(" --prefix zeta"),
+      `Requeued 0 jobs of type "deliveries" with the id prefix ["zeta"].\n`
+    )
     for (const [group, name] of [["jobs", " deliveries"], ["tenants", ""]]) {
       yield* cli(`${group} pause${name}`)
       assert.match(yield* requeueAll(" --prefix acme"), name ? /the pause of its type/ : /the tenant's pause/)
@@ -121,7 +133,10 @@ it.live("the CLI says what a job waits for, where a search continues, and what a
 
     yield* Tenant.transact(order.callTx("Place", undefined, { tuid: ["ada"] }))
     const removeAll = (tag: string) => cli(`jobs remove-all ["effect-dgen/durable","Order","${tag}"] --yes`)
-    assert.match(yield* removeAll("Mail"), /^Removed 3 jobs. Order still has 1 unfinished durable action,/)
-    assert.strictEqual(yield* removeAll("Ship"), "Removed 1 job.\n")
+    assert.match(
+      yield* removeAll("Mail"),
+      /^Removed 3 jobs of type Order.Mail. Order still has 1 unfinished durable action,/
+    )
+    assert.strictEqual(yield* removeAll("Ship"), "Removed 1 job of type Order.Ship.\n")
   }).pipe(Effect.provide([Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })), Logger.layer([])]))
 })

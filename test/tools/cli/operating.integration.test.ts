@@ -244,21 +244,21 @@ describe("the CLI on a store in use", () => {
         assert.include((yield* runCommand("jobs", "types")).out, "paused")
         assert.strictEqual(
           (yield* runCommand("jobs", "requeue", "mail", "a")).out,
-          "Requeued the job \"a\". It still waits for the end of the pause of its type.\n"
+          "Requeued the job \"a\" of type \"mail\". It still waits for the end of the pause of its type.\n"
         )
         assert.strictEqual((yield* runCommand("jobs", "requeue", "mail")).code, 2)
         assert.strictEqual(
           (yield* runCommand("jobs", "requeue-all", "mail")).out,
-          "Requeued 2 jobs. At least one pending job still waits for the end of the pause of its type.\n"
+          "Requeued 2 jobs of type \"mail\". At least one pending job still waits for the end of the pause of its type.\n"
         )
         assert.strictEqual((yield* runCommand("jobs", "remove", "mail", "a")).code, 4)
         assert.strictEqual(
           (yield* runCommand("jobs", "remove", "mail", "a", "--yes")).out,
-          "Removed the job \"a\".\n"
+          "Removed the job \"a\" of type \"mail\".\n"
         )
         assert.strictEqual(
           (yield* runCommand("jobs", "remove-all", "mail", "--state", "pending", "--yes")).out,
-          "Removed 2 jobs.\n"
+          "Removed 2 jobs of type \"mail\".\n"
         )
         assert.strictEqual((yield* runCommand("jobs", "resume", "mail")).out, "Resumed \"mail\".\n")
         const cron = Mail.layerCron("nightly", {
@@ -480,7 +480,7 @@ describe("terminal output", () => {
           const answering = Effect.andThen(Deferred.await(prompted), Effect.sync(() => input.end(`${answer}\n`)))
           const [exit] = yield* Effect.all([result, answering], { concurrency: "unbounded" })
           assert.strictEqual(exit._tag, isConfirmed ? "Success" : "Failure")
-          assert.include(texts.join(""), "Permanently remove job \"a\" of type \"mail\"? [y/N] ")
+          assert.include(texts.join(""), "Permanently remove the pending job \"a\" of type \"mail\"? [y/N] ")
           const left = yield* Effect.provideContext(Tenant.transact(Mail.counts), context)
           assert.strictEqual(left.pending, isConfirmed ? 0 : 1)
         }).pipe(Effect.scoped, quiet),

@@ -48,7 +48,7 @@ nginxTest(
       await page.evaluate(changeRoute("jobs?type=letters&state=pending"))
       await page.getByRole("button", { name: "Remove all" }).click()
       await page.getByRole("dialog").getByRole("button", { name: "Remove all" }).click()
-      await toasts.getByText(/^Removed [12]\d\d jobs\.$/).waitFor()
+      await toasts.getByText(/^Removed [12]\d\d jobs of type "letters"\.$/).waitFor()
       await toasts.getByRole("progressbar").waitFor()
       await page.evaluate(changeRoute("audit"))
     })
@@ -56,9 +56,9 @@ nginxTest(
     yield* browse(() => page.getByText(/running, or cut off: at least [12]\d\d changed/).waitFor())
     yield* held.release
     yield* browse(async () => {
-      await toasts.getByText("Removed 300 jobs.").waitFor()
+      await toasts.getByText(`Removed 300 jobs of type "letters".`).waitFor()
       await toasts.getByRole("button", { name: "Close" }).click()
-      await toasts.getByText("Removed 300 jobs.").waitFor({ state: "detached" })
+      await toasts.getByText(`Removed 300 jobs of type "letters".`).waitFor({ state: "detached" })
     })
     assert.isEmpty(consoleMessages)
   })

@@ -110,7 +110,7 @@ const removeHalfway = Effect.gen(function*() {
     Stream.runForEach(Stream.decodeText(body), (part) => Effect.sync(() => text += part))
   )
   yield* held.reached
-  yield* until(Effect.sync(() => text), (received) => /"Removed [1-9]\d* jobs\."\n/.test(received))
+  yield* until(Effect.sync(() => text), (received) => /"Removed [1-9]\d* jobs of type .*\."\n/.test(received))
   return { ...dashboard, held, disconnect, result: Effect.map(Fiber.join(reader), () => JSON.parse(text)) }
 })
 
@@ -119,7 +119,7 @@ test(
   Effect.gen(function*() {
     const { held, result } = yield* removeHalfway
     yield* held.release
-    assert.deepInclude(yield* result, { status: 200, message: "Removed 300 jobs." })
+    assert.deepInclude(yield* result, { status: 200, message: `Removed 300 jobs of type "letters".` })
   })
 )
 

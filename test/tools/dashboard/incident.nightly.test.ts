@@ -211,7 +211,7 @@ describe("an incident in the dashboard", () => {
       yield* browse(async () => {
         await page.getByRole("cell", { name: "ready" }).waitFor()
         await repair(page, "Drop", "paid version 1")
-        await page.getByText("Dropped version 1 of the index paid.").waitFor()
+        await page.getByText("Dropped version 1 of the index paid of").waitFor()
       })
     })
   )

@@ -48,7 +48,7 @@ const TRANSFORMATIONS = new Map<string, Transformation>([
 const TRANSFORMATION_ID = "effect-dgen/Transformation"
 
 /**
- * A _reviver_ rebuilds a filter or a declared type from its stored id. Only `findMismatches` refers to the revivers, so
+ * A _reviver_ rebuilds a filter or a declared type from its stored id. Only `reviveSchema` refers to the revivers, so
  * the bundle of a program that only describes schemas omits them.
  */
 const REVIVERS = [
@@ -222,6 +222,13 @@ const describe = (schema: AnySchema): Uint8Array => {
 export const descriptionChecksum = (description: Uint8Array | undefined): number | undefined =>
   description && crc32(description)
 
+/** Rebuilds a schema. Throws if the description is corrupt or was written by a newer version of Effect. */
+export const reviveSchema = (description: Uint8Array): AnySchema => {
+  const json = inflateRawSync(description, { maxOutputLength: MAX_JSON_BYTES }).toString()
+  const document = SchemaRepresentation.fromJson(JSON.parse(json))
+  return SchemaRepresentation.fromRepresentation(document, { revivers: REVIVERS }) as AnySchema
+}
+
 /** A validation failure of a value against a description. */
 export interface Mismatch {
   readonly path: ReadonlyArray<string | number>
@@ -236,9 +243,7 @@ const formatIssue = SchemaIssue.makeFormatterStandardSchemaV1()
  */
 export const findMismatches = (description: Uint8Array, value: unknown): ReadonlyArray<Mismatch> | undefined =>
   tryOr(() => {
-    const json = inflateRawSync(description, { maxOutputLength: MAX_JSON_BYTES }).toString()
-    const document = SchemaRepresentation.fromJson(JSON.parse(json))
-    const schema = SchemaRepresentation.fromRepresentation(document, { revivers: REVIVERS }) as AnySchema
+    const schema = reviveSchema(description)
     const options = { errors: "all", onExcessProperty: "error" } as const
     const decoded = Schema.decodeUnknownResult(Schema.toCodecJson(schema), options)(value)
     if (Result.isSuccess(decoded)) return []

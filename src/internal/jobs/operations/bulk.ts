@@ -85,13 +85,15 @@ export interface BulkOptions<in A> {
   readonly where?: (job: ListedJob<A>) => boolean
 }
 
-/** The public filters, and a callback with which admin tools report progress. */
+/** The public filters, and the options of the admin tools. */
 interface Selection extends BulkOptions<any> {
+  /** Leaves the jobs that have entered the `state` after this time, or without a `state` were added after it. */
+  readonly asOf?: number
   /** Called after each pass with the number of jobs changed so far. */
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
-const SELECTION_OPTIONS = ["state", "prefix", "where", "onProgress"]
+const SELECTION_OPTIONS = ["state", "prefix", "where", "asOf", "onProgress"]
 
 /** Changes one job. A result of `false` means that the job was left unchanged. */
 export type ChangeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
@@ -120,6 +122,7 @@ const readDependents: ReadRelatives = ({ keys, tx }, _id, { dependentsId }, begi
 /** What all passes of an operation share. */
 interface Operation {
   readonly where: Selection["where"]
+  readonly isTooNew: (row: StoredJobRow) => boolean
   readonly state: State | undefined
   readonly prefix: Tuple.Tuple | undefined
   /** The cursor after the last job that was in `state` at the start. A job beyond it has got there since. */
@@ -170,6 +173,16 @@ const matchesWhere = (
   return invalidOption(model, "where", "must return a boolean, not a promise, an effect or another value")
 }
 
+/**
+ * Returns the latest time at which a job may have entered its state. A job that is queued without a delay has that time as its
+ * due time. The row does not say when a delayed job became pending.
+ */
+const inStateSince = (row: StoredJobRow): number => {
+  if (hasEnded(row.state)) return row.endedAt
+  if (row.state === "running") return row.progressAt ?? row.addedAt
+  return row.order === undefined ? row.addedAt : Math.max(row.addedAt, row.scheduledAt)
+}
+
 /** A job that has ended since the start is skipped, because this operation may already have requeued it. */
 const hasEndedSinceStart = (keys: JobKeys, operation: Operation, id: Tuple.Element, row: StoredJobRow): boolean => {
   if (!hasEnded(row.state) || row.state !== operation.state) return false
@@ -188,7 +201,7 @@ const matchesFilters = Effect.fnUntraced(
   ) {
     const { prefix } = operation
     if (prefix !== undefined && !Ranges.inSubtree(keys.job(id), prefixRange(keys, prefix).begin)) return false
-    if (hasEndedSinceStart(keys, operation, id, row)) return false
+    if (operation.isTooNew(row) || hasEndedSinceStart(keys, operation, id, row)) return false
     if (operation.where === undefined) return true
     budget.recordData(row.body.dataBytes)
     return yield* matchesWhere(model, operation, { id, row, data: (yield* readData(tx, keys, id, row)).data })
@@ -283,7 +296,7 @@ const runPass = Effect.fnUntraced(function*(
       )
   )
   for (const job of page.rows) {
-    if (hasEndedSinceStart(jobScope.keys, operation, job.id, job.row)) continue
+    if (operation.isTooNew(job.row) || hasEndedSinceStart(jobScope.keys, operation, job.id, job.row)) continue
     if (yield* matchesWhere(model, operation, job)) stack.push({ type: model.type, id: job.id, isSelected: true })
     yield* visitStack
     if (budget.isExhausted) return stopAt(cursorAfter(jobScope, job.key))
@@ -309,13 +322,16 @@ const applyToAll = Effect.fnUntraced(function*(
     return yield* invalidOption(model, "state", `must be one of ${allowedStates.join(", ")}, or be omitted`)
   }
   const prefix = "prefix" in input ? (yield* applyRules(model, { prefix: PREFIX }, input)).prefix : undefined
+  const { asOf = Infinity, where } = input
+  const hasState = input.state !== undefined || !defaultStates.includes(undefined)
+  const isTooNew = (row: StoredJobRow) => (hasState ? inStateSince(row) : row.addedAt) > asOf
   let count = 0
   for (const state of input.state === undefined ? defaultStates : [input.state]) {
     const endOfState = yield* transact(tenant, lastCursor(model, state))
     if (endOfState === undefined) continue
     const upTo = prefix === undefined ? endOfState : yield* transact(tenant, lastCursorOfPrefix(model, prefix))
     if (upTo === undefined) continue
-    const operation = { ...change, where: input.where, state, prefix, endOfState, upTo, unchanged: new Set<string>() }
+    const operation = { ...change, where, isTooNew, state, prefix, endOfState, upTo, unchanged: new Set<string>() }
     let progress: Progress = { count, cursor: undefined, stack: [], unchanged: [] }
     do {
       progress = yield* transact(tenant, runPass(model, operation, progress))

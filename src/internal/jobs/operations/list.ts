@@ -362,22 +362,24 @@ export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input
   return { rows, orphans, scanned: index, cursor }
 }))
 
-/** Removes up to `limit` dead jobs (1,000 by default), oldest first, in one transaction. Returns their number. */
-export const removeOldestDead = jobOperation(Effect.fnUntraced(function*(jobScope, options: ListOptions = {}) {
-  const invalid = validateFilterOptions(options, ["limit"])
-  if (invalid !== undefined) return yield* invalidOption(jobScope.model, invalid.option, invalid.problem)
-  yield* applyRules(jobScope.model, LIST_RULES, options)
-  let count = 0
-  const budget = new BatchBudget(jobScope.tx)
-  const entries = yield* readEnded(jobScope, "dead", { limit: options.limit ?? PAGE_LIMIT })
-  yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
-  for (const { id, key } of entries) {
-    const row = yield* tryLoad(jobScope, id)
-    if (row === "unreadable") continue
-    yield* removeEnded(jobScope, id, row, key, "dead")
-    count++
-    budget.recordJob(row?.parents?.count ?? 0)
-    if (budget.isExhausted) break
-  }
-  return count
-}))
+/** Removes up to `limit` jobs (1,000 by default) that were dead at `asOf`, oldest first, in one transaction. Returns their number. */
+export const removeOldestDead = jobOperation(
+  Effect.fnUntraced(function*(jobScope, options: ListOptions = {}, asOf: number = Infinity) {
+    const invalid = validateFilterOptions(options, ["limit"])
+    if (invalid !== undefined) return yield* invalidOption(jobScope.model, invalid.option, invalid.problem)
+    yield* applyRules(jobScope.model, LIST_RULES, options)
+    let count = 0
+    const budget = new BatchBudget(jobScope.tx)
+    const entries = yield* readEnded(jobScope, "dead", { limit: options.limit ?? PAGE_LIMIT })
+    yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
+    for (const { id, key } of entries.filter(({ endedAt }) => endedAt <= asOf)) {
+      const row = yield* tryLoad(jobScope, id)
+      if (row === "unreadable") continue
+      yield* removeEnded(jobScope, id, row, key, "dead")
+      count++
+      budget.recordJob(row?.parents?.count ?? 0)
+      if (budget.isExhausted) break
+    }
+    return count
+  })
+)

@@ -6,7 +6,9 @@
 import * as Effect from "effect/Effect"
 import { RefusedByTarget } from "../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
+import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
+import { isOccurrence } from "../../base/recurrence/occurrences.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { SchedulesWatch } from "../definition/layout.ts"
 import { jobOperation, type JobScope, validateElement } from "../definition/model.ts"
@@ -67,28 +69,52 @@ export const reset = updateRow((row, now) => ({ ...skipMissed(row, now), request
 
 export const remove = onSchedule(({ keys, tx }, name) => Effect.sync(() => Schedules.of(keys).clear(tx, [name])))
 
+/** Returns whether a run with this time in its id is waiting, or has got its job. */
+const isTaken = (jobScope: JobScope, name: string, row: Row, millis: number): Effect.Effect<boolean> =>
+  row.requestedRuns.includes(millis) || row.lastJobMillis === millis
+    ? Effect.succeed(true)
+    : Effect.map(tryLoad(jobScope, [name, millis]), (job) => job !== undefined)
+
+const isRegular = ({ identity, nextMillis }: Row, millis: number): boolean => {
+  const recurrence = recurrenceOfIdentity(identity)
+  return millis === nextMillis || (recurrence !== undefined && isOccurrence(recurrence, millis))
+}
+
 /**
  * Returns the time for the job id of an immediate run. It is the first millisecond, starting from now, that meets three
- * conditions: it is later than all earlier requests, it is not the next occurrence, and no job has it in its id.
+ * conditions: it is later than all earlier requests, it is not an occurrence, and no job has it in its id.
  */
-const findFreeTime = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requestedRuns }: Row) {
-  let millis = Math.max(jobScope.tx.timeMillis, Math.max(...requestedRuns) + 1)
-  while (millis === nextMillis || (yield* tryLoad(jobScope, [name, millis])) !== undefined) millis++
+const findFreeTime = Effect.fnUntraced(function*(jobScope: JobScope, name: string, row: Row) {
+  let millis = Math.max(jobScope.tx.timeMillis, Math.max(...row.requestedRuns) + 1)
+  while (isRegular(row, millis) || (yield* isTaken(jobScope, name, row, millis))) millis++
   return millis
 })
+
+/** Returns a `requestedAt` for a new run. It changes nothing. */
+export const readFreeTime = jobOperation((jobScope, name: string) =>
+  Effect.flatMap(readRow(jobScope, name), (row) => findFreeTime(jobScope, name, row))
+)
 
 export interface RunOptions {
   /** The past occurrence to run, in epoch milliseconds. Without it, the run is an extra one. */
   readonly at: number | undefined
+  /** The time for the id of an extra run. A second request with the same time adds no run. */
+  readonly requestedAt?: number | undefined
   readonly force: boolean
 }
 
 /** Requests a run, and returns the id of its future job. An occurrence that may already have run needs `force`. */
-export const run = ({ at, force }: RunOptions) =>
+export const run = ({ at, force, requestedAt }: RunOptions) =>
   onSchedule(Effect.fnUntraced(function*(jobScope, name, row) {
     const refuse = (option: string, problem: string) =>
       new RefusedByTarget({ type: jobScope.model.type, option, problem })
     const { requestedRuns } = row
+    if (requestedAt !== undefined) {
+      if (at !== undefined || isRegular(row, requestedAt)) {
+        return yield* refuse("requestedAt", "is only for an extra run. To run an occurrence, pass only `at`")
+      }
+      if (yield* isTaken(jobScope, name, row, requestedAt)) return [name, requestedAt] as const
+    }
     if (at !== undefined) {
       const problem = yield* findRefusal(jobScope, name, row, at)
       if (problem !== undefined) return yield* refuse("at", problem)
@@ -101,7 +127,7 @@ export const run = ({ at, force }: RunOptions) =>
         `refers to a schedule that already has ${MAX_PENDING_RUNS} requested runs waiting. Check that a process runs the schedule and its jobs`
       )
     }
-    const millis = at ?? (yield* findFreeTime(jobScope, name, row))
+    const millis = at ?? requestedAt ?? (yield* findFreeTime(jobScope, name, row))
     Schedules.of(jobScope.keys).set(jobScope.tx, [name], { ...row, requestedRuns: [...requestedRuns, millis] })
     return [name, millis] as const
   }))

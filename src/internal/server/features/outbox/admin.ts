@@ -45,7 +45,7 @@ import { invalidPayload } from "../../storage/payloadErrors.ts"
 import { type DurableActionData, getActionJobModel } from "./jobs.ts"
 import { Heads, WaitingActions, WaitingCount } from "./layout.ts"
 import { readJobScopes } from "./purge.ts"
-import { requeueAction, requeueDead } from "./requeue.ts"
+import { requeueAction, type RequeueAllOptions, requeueDead } from "./requeue.ts"
 import { actionJobScope, actionJobType, DAMAGED_TAG, readStoredTags, unpackActionTuid } from "./storage.ts"
 
 /** Maximum number of outbox chunks that are read per page, so that one transaction can read the page. */
@@ -286,19 +286,22 @@ const MAX_ID_CHARS = 200
 const isActionId = (id: string): boolean => id !== "" && id.length <= MAX_ID_CHARS && id.isWellFormed()
 
 /** Removes up to `limit` dead actions in one transaction, the oldest of each tag first, and returns their number. */
-const removeDeadBatch = Effect.fnUntraced(function*(name: string, limit: number) {
+const removeDeadBatch = Effect.fnUntraced(function*(name: string, limit: number, asOf: number | undefined) {
   const tx = yield* CurrentAttempt
   let count = 0
   for (const { model } of yield* readJobScopes(tx, name)) {
-    if (count < limit) count += yield* Effect.orDie(Listing.removeOldestDead(model, { limit: limit - count }))
+    if (count < limit) count += yield* Effect.orDie(Listing.removeOldestDead(model, { limit: limit - count }, asOf))
   }
   return count
 })
 
+/** What the admin tools add to an operation on all dead actions. */
+type ToolOptions = Omit<RequeueAllOptions, "force">
+
 export const removeAll = Effect.fnUntraced(function*(
   service: unknown,
   options: { readonly limit?: number | undefined } = {},
-  onProgress?: (total: number) => void
+  { asOf, onProgress }: ToolOptions = {}
 ): Effect.fn.Return<number, InvalidOption | BackendError, Tenant> {
   const name = yield* resolveName(service)
   const invalid = validateFilterOptions(options, ["limit"])
@@ -310,7 +313,7 @@ export const removeAll = Effect.fnUntraced(function*(
   const tenant = yield* CurrentTenant
   let total = 0
   while (total < limit) {
-    const count = yield* transact(tenant, removeDeadBatch(name, Math.min(limit - total, Listing.PAGE_LIMIT)))
+    const count = yield* transact(tenant, removeDeadBatch(name, Math.min(limit - total, Listing.PAGE_LIMIT), asOf))
     if (count === 0) break
     total += count
     onProgress?.(total)
@@ -322,10 +325,10 @@ export const removeAll = Effect.fnUntraced(function*(
 export const requeueAll = Effect.fnUntraced(function*(
   service: unknown,
   options?: RequeueOptions,
-  onProgress?: (total: number) => void
+  { asOf, onProgress }: ToolOptions = {}
 ) {
   const name = yield* resolveName(service)
   const { force } = yield* parseExactOptions(name, REQUEUE_RULES, options)
   const tags = yield* runTransaction(yield* CurrentTenant, (tx) => readStoredTags(tx, name))
-  return yield* requeueDead(name, tags, { force, onProgress })
+  return yield* requeueDead(name, tags, { force, asOf, onProgress })
 })

@@ -58,6 +58,8 @@ interface DeadAction extends Pick<StoredJobRow, "addedAt" | "endedAt" | "deathVe
 }
 
 export interface RequeueAllOptions extends RequeueOptions {
+  /** Leaves the actions that have died after this time, and those that their servers requested after them. */
+  readonly asOf?: number | undefined
   readonly onProgress?: ((total: number) => void) | undefined
 }
 
@@ -129,7 +131,7 @@ const requeueBatch = Effect.fnUntraced(function*(tx: Attempt, name: string, acti
 export const requeueDead = Effect.fnUntraced(function*(
   name: string,
   tags: ReadonlyArray<string>,
-  { force, onProgress }: RequeueAllOptions
+  { asOf = Infinity, force, onProgress }: RequeueAllOptions
 ): Effect.fn.Return<number, BackendError, Tenant> {
   const tenant = yield* CurrentTenant
   const scans = tags.map((tag): TagScan => ({ tag, next: { cursor: undefined, server: "" } }))
@@ -151,10 +153,12 @@ export const requeueDead = Effect.fnUntraced(function*(
     const passed = collected.filter(isPassed)
     collected = collected.filter((action) => !isPassed(action))
 
-    const ordered = [...Map.groupBy(passed, ({ server }) => server).values()]
+    const servers = [...Map.groupBy(passed, ({ server }) => server).values()]
       .filter((actions) => force || !actions.some(({ needsForce }) => needsForce))
-      .flatMap(inRequestOrder)
-    skipped += passed.length - ordered.length
+    skipped += passed.length - servers.flat().length
+    const ordered = servers.flatMap((actions) =>
+      Arr.takeWhile(inRequestOrder(actions), ({ endedAt }) => endedAt <= asOf)
+    )
     for (let done = 0; done < ordered.length;) {
       const actions = ordered.slice(done, done + PAGE_SIZE)
       const { requeued, visited } = yield* runTransaction(tenant, (tx) => {

@@ -6,6 +6,7 @@
  * first action runs as a job. A *continuation* (`onEnd`) is the message that tells a server how a job has ended. A
  * job's *parents* are the jobs that it waits for. A `mask` says which fields of a job's data are secret.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -42,7 +43,9 @@ import { runTransaction } from "../operation/scan.ts"
 import { type ElementRow, plural, toElementRow } from "../problems/problem.ts"
 import type { ReadOptions } from "../servers/detail.ts"
 import { mayShowKeys } from "../workflows/list.ts"
+import { JOB_GUARD, type JobGuard, type JobGuardOptions, pinJob, pinJobs, requireUnchanged } from "./confirmed.ts"
 import {
+  describeType,
   JOB_TYPE,
   jobType,
   jobTypeOperations,
@@ -52,7 +55,7 @@ import {
   withTypeOfJob,
   workflowOf
 } from "./jobTypes.ts"
-import { describeLeft, removeAllJobs } from "./removeAll.ts"
+import { countWaiting, describeLeft, removeAllJobs, warnOfRemoval } from "./removeAll.ts"
 import { describeSkipped, warnOfAll, warnOfOne } from "./requeueWarning.ts"
 import { describeHeldJobs, type JobWait, readJobWait } from "./waits.ts"
 
@@ -194,7 +197,7 @@ const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove
  *
  * @stability unstable
  */
-export interface RequeueJobOptions extends Operations.RequeueOptions {
+export interface RequeueJobOptions extends Operations.RequeueOptions, JobGuardOptions {
   /** The state that the job must be in. Default: pending or dead. */
   readonly state?: State | undefined
 }
@@ -216,7 +219,7 @@ const requireState = (actual: State, named: State | undefined): Effect.Effect<vo
 /** Resubmits a job. A durable action that has ended is requeued through its outbox instead. */
 const requeueJob = onJob(Effect.fnUntraced(function*(
   jobScope: JobScope,
-  { force, id, state, type }: Job & RequeueJobOptions
+  { asOf, force, id, state, type }: Job & JobGuard & Operations.RequeueOptions
 ) {
   const { model, tx } = jobScope
   const row = yield* tryLoad(jobScope, id)
@@ -230,6 +233,7 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
     )
   }
   yield* requireState(row.state, state)
+  yield* requireUnchanged(row, { asOf })
   if (!force && isDeadTooLong(jobScope, row)) return yield* Pagination.refusedByTarget("id", DEAD_TOO_LONG_PROBLEM)
   if (requeueInOutbox && hasEnded(row.state)) {
     return yield* Effect.as(requeueInOutbox(jobScope, id, row), "pending" as State)
@@ -274,16 +278,18 @@ const WORKFLOW_JOB_PROBLEM = "refers to a job type that belongs to a workflow, w
   "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"
 
 /** Refuses a job that has ended in another way, so that neither the report nor the audit trail claims a cancel. */
-const cancelJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id }: Job) {
+const cancelJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, ...guard }: Job & JobGuard) {
   const row = yield* tryLoad(jobScope, id)
   if (row === "unreadable") return yield* Pagination.refusedByTarget("id", DAMAGED_JOB_PROBLEM)
+  if (row !== undefined) yield* requireUnchanged(row, guard)
   const state = yield* Operations.cancel(jobScope.model, id)
   if (row === undefined || !hasEnded(row.state) || hasEndedCancelled(row)) return state
   return yield* Pagination.refusedByTarget("id", `refers to a job that is already ${state}, so nothing was changed`)
 }))
 
-const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type }: Job) {
-  if (typeof (yield* tryLoad(jobScope, id)) === "object") yield* refuseWorkflowType(type)
+const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type, ...guard }: Job & JobGuard) {
+  const row = yield* tryLoad(jobScope, id)
+  if (typeof row === "object") yield* Effect.andThen(refuseWorkflowType(type), requireUnchanged(row, guard))
   yield* Operations.remove(jobScope.model, id)
 }))
 
@@ -298,18 +304,29 @@ export interface BulkJobOptions extends Pick<Bulk.BulkOptions<unknown>, "prefix"
    * `undefined` fails with `InvalidOption`.
    */
   readonly state?: State
+  /** Leaves the jobs that have entered the `state` after this time, or without a `state` were added after it. */
+  readonly asOf?: DateTime.DateTime.Input
   /** Called after each transaction with the number of jobs changed so far. */
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
-const toBulkOptions = ({ onProgress, prefix, state }: Input.Decoded<typeof BULK_OPTIONS>): BulkJobOptions => ({
+const toBulkOptions = ({ asOf, onProgress, prefix, state }: Input.Decoded<typeof BULK_OPTIONS>) => ({
   onProgress,
+  ...asOf !== undefined && { asOf },
   ...state && { state },
   ...prefix && { prefix }
 })
 
-const describePrefix = (prefix: Tuple.Tuple | undefined): string =>
-  prefix === undefined ? "" : ` with the id prefix ${printElement(prefix)}`
+const describeSelection = ({ prefix, type }: OfType & { readonly prefix: Tuple.Tuple | undefined }): string =>
+  `of type ${describeType(type)}${prefix === undefined ? "" : ` with the id prefix ${printElement(prefix)}`}`
+
+const nameOf = ({ id, type }: Job): string => `job ${printElement(id)} of type ${describeType(type)}`
+
+const pin = onJob((jobScope, { id }: Job) => pinJob(jobScope, id))
+
+/** The question of the CLI names the state, which the operation then requires. */
+const describeJob = (job: Job & JobGuard): string =>
+  `${job.state === undefined ? "" : `the ${job.state} `}${nameOf(job)}`
 
 export const jobState = Input.oneOf(STATES, "Only jobs in this state")
 
@@ -319,7 +336,12 @@ const idPrefix = Input.fromRule(
   "Only jobs whose id begins with these whole elements, such as acme or [\"acme\",7]. Reads each of them, in any state"
 )
 
-const BULK_OPTIONS = { state: Input.filter(jobState), prefix: Input.filter(idPrefix), onProgress: Input.onProgress }
+const BULK_OPTIONS = {
+  state: Input.filter(jobState),
+  prefix: Input.filter(idPrefix),
+  asOf: Input.asOf,
+  onProgress: Input.onProgress
+}
 
 /** `checkId` does the rest of the validation, and fails with `InvalidOption`. */
 const jobId = Input.fromValidator<Tuple.Element>(
@@ -366,23 +388,24 @@ export const jobOperations = {
   cancel: Operation.mutation("jobs.cancel", {
     arguments: JOB,
     description: "Cancel a pending or running job, and keep its data",
-    confirm: ({ id, type }) =>
-      `Cancel job ${printElement(id)} of type ${
-        printElement(type)
-      }? That undoes nothing which the job has already done.`,
+    options: JOB_GUARD,
+    pin,
+    confirm: (job) => `Cancel ${describeJob(job)}? That undoes nothing which the job has already done.`,
     run: cancelJob,
-    report: (state, { id }) =>
+    report: (state, job) =>
       state === "running"
-        ? `Told the handler of the job ${printElement(id)} to stop. If it succeeds anyway, the job is finished.`
-        : `Cancelled the job ${printElement(id)}.`
+        ? `Told the handler of the ${nameOf(job)} to stop. If it succeeds anyway, the job is finished.`
+        : `Cancelled the ${nameOf(job)}.`
   }),
   requeue: Operation.mutation("jobs.requeue", {
     arguments: JOB,
     description: "Run a pending job now, or a dead job again. A running or finished job needs --state",
-    options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")), force },
+    options: { ...JOB_GUARD, force },
+    // Only the operator may name a state in which a requeue repeats the work.
+    pin: (job) => Effect.map(pin(job), ({ asOf, state }) => state === "dead" ? { asOf, state } : { asOf }),
     warn: warnOfJob,
     run: requeueJob,
-    report: (_, { id }) => `Requeued the job ${printElement(id)}.`,
+    report: (_, job) => `Requeued the ${nameOf(job)}.`,
     remark: describeWait
   }),
   requeueAll: Operation.mutation("jobs.requeueAll", {
@@ -390,13 +413,14 @@ export const jobOperations = {
     description: "Requeue the dead jobs of a type, or with --state its finished jobs. Skips cancelled jobs",
     options: { ...BULK_OPTIONS, force },
     ownsTransactions: true,
+    pin: ({ state = "dead", type }) => pinJobs([makeAdminModel(type)], state),
     warn: ({ type, ...options }) => withExistingType(type, (model) => warnOfAll(nounOf(type), [model], options)),
     run: ({ force, type, ...options }) =>
       Effect.andThen(
         runTransaction((tx) => requireJobType(tx, type)),
         requeueAllJobs(type, { ...toBulkOptions(options), force })
       ),
-    report: (count, { prefix }) => `Requeued ${plural(count, "job")}${describePrefix(prefix)}.`,
+    report: (count, selection) => `Requeued ${plural(count, "job")} ${describeSelection(selection)}.`,
     remark: ({ type, ...options }) =>
       Effect.zipWith(
         describeSkipped(nounOf(type), [makeAdminModel(type)], options),
@@ -407,27 +431,33 @@ export const jobOperations = {
   remove: Operation.mutation("jobs.remove", {
     arguments: JOB,
     description: "Permanently remove a job in any state, even while it runs",
-    confirm: ({ id, type }) => `Permanently remove job ${printElement(id)} of type ${printElement(type)}?`,
+    options: JOB_GUARD,
+    pin,
+    confirm: (job) => `Permanently remove ${describeJob(job)}?`,
     run: removeJob,
-    report: (_, { id }) => `Removed the job ${printElement(id)}.`
+    report: (_, job) => `Removed the ${nameOf(job)}.`
   }),
   removeAll: Operation.mutation("jobs.removeAll", {
     arguments: JOB_TYPE,
     description: "Permanently remove all jobs of a type, or those in one state or with an id prefix",
-    options: BULK_OPTIONS,
+    options: { ...BULK_OPTIONS, maxWaiting: Input.atMost("waiting durable actions") },
     ownsTransactions: true,
-    confirm: ({ prefix, state, type }) =>
-      Effect.as(
-        withExistingType(type, () => refuseWorkflowType(type)),
-        `Permanently remove all ${state === undefined ? "" : `${state} `}jobs of type ${printElement(type)}` +
-          `${describePrefix(prefix)}?`
+    pin: ({ type, ...selection }) =>
+      Effect.zipWith(
+        pinJobs([makeAdminModel(type)], selection.state),
+        countWaiting(type, selection),
+        (pinned, maxWaiting) => ({ ...pinned, maxWaiting })
       ),
-    run: ({ type, ...options }) =>
+    warn: ({ type, ...selection }) =>
+      withExistingType(type, () => Effect.andThen(refuseWorkflowType(type), warnOfRemoval(type, selection))),
+    confirm: ({ state, ...selection }) =>
+      `Permanently remove these ${state === undefined ? "" : `${state} `}jobs ${describeSelection(selection)}?`,
+    run: ({ maxWaiting, type, ...options }) =>
       Effect.andThen(
         runTransaction(() => withExistingType(type, () => refuseWorkflowType(type))),
-        removeAllJobs(type, toBulkOptions(options))
+        removeAllJobs(type, toBulkOptions(options), maxWaiting)
       ),
-    report: (count, { prefix }) => `Removed ${plural(count, "job")}${describePrefix(prefix)}.`,
+    report: (count, selection) => `Removed ${plural(count, "job")} ${describeSelection(selection)}.`,
     remark: ({ type, ...options }) => describeLeft(type, toBulkOptions(options))
   })
 }

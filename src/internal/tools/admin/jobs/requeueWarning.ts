@@ -9,10 +9,11 @@ import * as Number from "effect/Number"
 import type * as Tuple from "../../../../Tuple.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { State } from "../../../jobs/definition/layout.ts"
-import type { JobTypeModel } from "../../../jobs/definition/model.ts"
+import { type JobTypeModel, withJobScope } from "../../../jobs/definition/model.ts"
 import { isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
-import { hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
+import { countCancelled, hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
+import { findParentFailure } from "../../../jobs/storage/dependents.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
@@ -36,6 +37,7 @@ interface Selection {
   readonly prefix?: Tuple.Tuple | undefined
   readonly state?: State | undefined
   readonly force?: boolean | undefined
+  readonly asOf?: number | undefined
 }
 
 /**
@@ -53,6 +55,8 @@ const readSample = Effect.fnUntraced(function*(model: JobTypeModel, selection: S
   return {
     ages: candidates.filter((row) => !isSkipped(row)).map(({ addedAt }) => tx.timeMillis - addedAt),
     skipped: candidates.filter(isSkipped).length,
+    cancelled: rows.length - candidates.length,
+    others: page.rows.filter(({ row }) => !hasEndedCancelled(row) && !isSkipped(row)),
     hasReadAll,
     hasAllSkipped: hasReadAll || force === true || (prefix === undefined && !rows.every(isSkipped))
   }
@@ -69,10 +73,27 @@ const readSamples = Effect.fnUntraced(function*(noun: Noun, models: ReadonlyArra
     ages: samples.flatMap(({ ages }) => ages),
     hasReadAll: samples.every(({ hasReadAll }) => hasReadAll),
     tooOld,
+    samples,
     skipped: tooOld === 0
       ? undefined
       : `${count} that ${tooOld === 1 ? "has" : "have"} been dead for over 30 days${others}`
   }
+})
+
+type Sample = Effect.Success<ReturnType<typeof readSample>>
+
+/** Describes the cancelled jobs of a selection, if it has any. Those with a prefix have no counter. */
+const countSkippedCancelled = Effect.fnUntraced(function*(
+  models: ReadonlyArray<JobTypeModel>,
+  samples: ReadonlyArray<Sample>,
+  { prefix, state = "dead" }: Selection
+) {
+  const counts = prefix === undefined && state === "dead"
+    ? yield* allReads(models.map((model) => withJobScope(model, countCancelled)))
+    : samples.map(({ cancelled }) => cancelled)
+  const count = Number.sumAll(counts)
+  const isExact = prefix === undefined || samples.every(({ hasReadAll }) => hasReadAll)
+  return count === 0 ? undefined : `${atLeast(isExact)}${plural(count, "cancelled job")}`
 })
 
 export const warnOfAll = Effect.fnUntraced(function*(
@@ -83,8 +104,9 @@ export const warnOfAll = Effect.fnUntraced(function*(
   const { prefix, state = "dead" } = selection
   // The requeue itself refuses the other states.
   if (!hasEnded(state)) return undefined
-  const { ages, hasReadAll, skipped, tooOld } = yield* readSamples(noun, models, selection)
-  const skips = skipped === undefined ? "" : ` It skips ${skipped}.`
+  const { ages, hasReadAll, samples, skipped, tooOld } = yield* readSamples(noun, models, selection)
+  const cancelled = yield* countSkippedCancelled(models, samples, selection)
+  const skips = [skipped, cancelled].map((text) => text === undefined ? "" : ` It skips ${text}.`).join("")
   if (ages.length === 0) {
     const subject = prefix === undefined ? "type" : "prefix"
     return hasReadAll
@@ -99,14 +121,28 @@ export const warnOfAll = Effect.fnUntraced(function*(
     `The oldest is ${atLeast(hasReadAll)}${formatDuration(Math.max(...ages))} old.${skips} ${RISK}`
 })
 
-/** Says how many jobs a `requeueAll` has left dead because of their age. */
+/** Says which jobs a `requeueAll` has left, and why. */
 export const describeSkipped = Effect.fnUntraced(function*(
   noun: Noun,
   models: ReadonlyArray<JobTypeModel>,
   selection: Selection
 ) {
-  if (selection.force || (selection.state ?? "dead") !== "dead") return undefined
-  const { skipped } = yield* readSamples(noun, models, selection)
+  const { asOf = Infinity, state = "dead" } = selection
+  const { hasReadAll, samples, skipped } = yield* readSamples(noun, models, selection)
+  const cancelled = yield* countSkippedCancelled(models, samples, selection)
+  let [withDeadParent, later] = [0, 0]
+  for (const [index, { others }] of samples.entries()) {
+    const jobScope = yield* withJobScope(models[index]!, Effect.succeed)
+    const failures = yield* allReads(others.map(({ id, row }) => findParentFailure(jobScope, id, row)))
+    withDeadParent += failures.filter((failure) => failure !== undefined).length
+    later += others.filter(({ row }, at) => failures[at] === undefined && row.endedAt > asOf).length
+  }
+  const count = (number: number) => `${atLeast(hasReadAll)}${plural(number, noun)}`
   const command = `${noun === "job" ? "jobs" : "durable-actions"} requeue-all --force`
-  return skipped && `Skipped ${skipped}. If that work was not done, use \`${command}\`.`
+  return [
+    skipped && `Skipped ${skipped}. If that work was not done, use \`${command}\`.`,
+    cancelled && `Skipped ${cancelled}. Requeue a cancelled job by itself if it should run.`,
+    withDeadParent > 0 && `Skipped ${count(withDeadParent)} whose parent is dead. Requeue or remove the parent first.`,
+    later > 0 && state === "dead" && `Left ${count(later)} that died after the confirmation.`
+  ].filter(Boolean).join(" ") || undefined
 })

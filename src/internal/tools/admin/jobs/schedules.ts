@@ -109,7 +109,7 @@ const onOne = <A>(
 ) => ({
   arguments: SCHEDULE,
   run: ({ name, type }: Schedule) => withExistingType(type, (model) => use(model, name)),
-  report: (_: A, { name }: Schedule) => `${pastTense} the schedule ${name}.`
+  report: (_: A, schedule: Schedule) => `${pastTense} the ${formatSchedule(schedule)}.`
 })
 
 export const scheduleOperations = {
@@ -151,11 +151,23 @@ export const scheduleOperations = {
   run: Operation.mutation("schedules.run", {
     description: "Request an immediate run of a schedule, or the run of an occurrence that it has missed",
     arguments: SCHEDULE,
-    options: { at: occurrence, force: Input.flag("Run the occurrence although it may have run already") },
+    options: {
+      at: occurrence,
+      force: Input.flag("Run the occurrence although it may have run already"),
+      requestedAt: Input.described(
+        occurrence,
+        "The time in the id of an extra run. Repeat it to request that run only once"
+      )
+    },
+    pin: ({ at, name, type }) =>
+      at !== undefined
+        ? Effect.succeed({})
+        : withExistingType(type, (model) =>
+          Effect.map(ScheduleAdmin.readFreeTime(model, name), (requestedAt) => ({ requestedAt }))),
     run: ({ name, type, ...options }) => withExistingType(type, (model) => ScheduleAdmin.run(options)(model, name)),
     warn: ({ name, type, ...options }) =>
       withExistingType(type, (model) => ScheduleAdmin.warnOfRun(options)(model, name)),
-    report: (_, { at, name }) =>
-      `Requested a run of the schedule ${name}${at === undefined ? "" : ` for ${formatTime(at)}`}.`
+    report: (_, { at, ...schedule }) =>
+      `Requested a run of the ${formatSchedule(schedule)}${at === undefined ? "" : ` for ${formatTime(at)}`}.`
   })
 }

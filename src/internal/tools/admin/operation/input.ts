@@ -52,6 +52,9 @@ export type ByName<Args extends Arguments> = { readonly [Entry in Args[number] a
 
 export type Decoded<F> = { readonly [Name in keyof F]: F[Name] extends Field<infer A, unknown> ? A : never }
 
+/** Options after decoding, which gives an omitted one the value `undefined`. */
+export type OrUndefined<O> = { readonly [Name in keyof O]?: O[Name] | undefined }
+
 export type Accepted<F> = F extends Field<unknown, infer In> ? In : never
 
 type AcceptedArguments<Args extends Arguments> = { -readonly [Index in keyof Args]: Accepted<Args[Index][1]> }
@@ -130,6 +133,18 @@ export const duration = (description: string, rule = Options.duration) =>
 /** A `DateTime.Input`, decoded to epoch milliseconds. */
 export const time = (description: string) =>
   fromRule<number, DateTime.DateTime.Input>(Options.time, "text", description)
+
+/** Confines a mutation to the objects that an operator has seen. */
+export const asOf: Field<number | undefined, DateTime.DateTime.Input> = filter({
+  ...time("Only what was already in its state at this time, such as 2030-01-31T02:30:00+01:00"),
+  toText: (millis: number) => new Date(millis).toISOString()
+})
+
+/** A number of objects that a mutation must not exceed. */
+export const atMost = (objects: string) =>
+  filter(
+    fromRule(Options.integer(0, Number.MAX_SAFE_INTEGER), "integer", `Refuse if there are more ${objects} than this`)
+  )
 
 export const limit = (fallback: number, maximum: number, description = "Maximum number of rows") =>
   optional(fromRule(Options.integer(1, maximum), "integer", `${description} (default: ${fallback})`), fallback)

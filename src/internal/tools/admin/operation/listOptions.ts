@@ -24,6 +24,13 @@ export const invalidOption = (option: string, problem: string): Effect.Effect<ne
 export const refusedByTarget = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new RefusedByTarget({ option, problem }))
 
+/** Fails because an object is no longer as the operator has confirmed it. `option` is the one that described it. */
+export const refuseChanged = (option: string, change: string): Effect.Effect<never, InvalidOption> =>
+  refusedByTarget(
+    option,
+    `is out of date, because ${change}. Nothing was changed. Check again, and repeat the operation`
+  )
+
 /** Validates the format of a cursor. `Operation.list` does this for every list. */
 export const validateCursor = (cursor: unknown): Effect.Effect<void, InvalidOption> =>
   cursor === undefined || Cursor.isCursor(cursor) ? Effect.void : invalidCursor(cursor)

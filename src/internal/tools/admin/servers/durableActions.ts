@@ -7,6 +7,7 @@
  * first action runs as a job, and is *dead* once that job is no longer retried. A job type's *manifest* is a stored
  * *mask*, which says which fields of its data are secret.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
 import type { BackendError } from "../../../../BackendError.ts"
@@ -28,6 +29,7 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { firstLine } from "../display/format.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type Value } from "../display/values.ts"
+import { pinJobs } from "../jobs/confirmed.ts"
 import { force, jobState } from "../jobs/operations.ts"
 import { describeSkipped, warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
 import type { LookupError } from "../operation/errors.ts"
@@ -50,6 +52,11 @@ export interface DurableActionRow extends Omit<OutboxAdmin.DurableAction<string,
   readonly job: { readonly type: ElementRow; readonly id: ElementRow } | undefined
 }
 
+interface AsOf {
+  /** Leaves the actions that have died after this time. */
+  readonly asOf?: DateTime.DateTime.Input
+}
+
 /** The operations of `Admin.durableActions` when they are given the name of a definition. */
 export interface DurableActionsByName {
   readonly counts: (definition: string) => Effect.Effect<OutboxAdmin.DurableCounts, LookupError, Transaction>
@@ -64,7 +71,7 @@ export interface DurableActionsByName {
   ) => Effect.Effect<void, LookupError, Transaction>
   readonly requeueAll: (
     definition: string,
-    options?: RequeueOptions
+    options?: RequeueOptions & AsOf
   ) => Effect.Effect<number, LookupError | BackendError, Tenant>
   readonly remove: (
     definition: string,
@@ -72,7 +79,7 @@ export interface DurableActionsByName {
   ) => Effect.Effect<void, LookupError, Transaction>
   readonly removeAll: (
     definition: string,
-    options?: { readonly limit?: number | undefined }
+    options?: { readonly limit?: number | undefined } & AsOf
   ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 }
 
@@ -134,6 +141,9 @@ const requireNameFirst = (definition: string) => runTransaction(() => requireNam
 const readModels = (definition: string) =>
   Effect.map(withAttempt((tx) => readJobScopes(tx, definition)), (scopes) => scopes.map(({ model }) => model))
 
+const pinDead = ({ definition }: { readonly definition: string }) =>
+  Effect.flatMap(readModels(definition), (models) => pinJobs(models, "dead"))
+
 const DEFINITION = [["definition", Input.definition]] as const
 
 /** The dashboard changes a single action through the action's job. */
@@ -170,17 +180,18 @@ export const durableActionOperations = {
   requeueAll: Operation.mutation("durableActions.requeueAll", {
     arguments: DEFINITION,
     description: "Requeue the dead durable actions of a definition",
-    options: { force },
+    options: { force, asOf: Input.asOf },
     ownsTransactions: true,
+    pin: pinDead,
     warn: Effect.fnUntraced(function*({ definition, force }) {
       yield* requireName(definition)
       return yield* warnOfAll("durable action", yield* readModels(definition), { force })
     }),
-    run: ({ definition, force, onProgress }) =>
-      Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition, { force }, onProgress)),
-    report: (count) => `Requeued ${plural(count, "durable action")}.`,
-    remark: ({ definition, force }) =>
-      Effect.flatMap(readModels(definition), (models) => describeSkipped("durable action", models, { force }))
+    run: ({ definition, force, ...options }) =>
+      Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition, { force }, options)),
+    report: (count, { definition }) => `Requeued ${plural(count, "durable action")} of ${sanitizeText(definition)}.`,
+    remark: ({ asOf, definition, force }) =>
+      Effect.flatMap(readModels(definition), (models) => describeSkipped("durable action", models, { asOf, force }))
   }),
   remove: Operation.mutation("durableActions.remove", {
     ...onOne,
@@ -195,14 +206,18 @@ export const durableActionOperations = {
     options: {
       limit: Input.optional(
         Input.fromRule(Options.integer(1, Number.MAX_SAFE_INTEGER), "integer", "Maximum number of actions to remove")
-      )
+      ),
+      asOf: Input.asOf
     },
     ownsTransactions: true,
-    confirm: ({ definition }) =>
-      Effect.as(requireName(definition), `Permanently remove the dead durable actions of ${definition}?`),
-    run: ({ definition, limit, onProgress }) =>
-      Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, { limit }, onProgress)),
-    report: (count) => `Removed ${plural(count, "durable action")}.`
+    pin: pinDead,
+    confirm: Effect.fnUntraced(function*({ definition, limit = Infinity }) {
+      const { dead } = yield* Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
+      return `Permanently remove ${plural(Math.min(dead, limit), "dead durable action")} of ${definition}?`
+    }),
+    run: ({ definition, limit, ...options }) =>
+      Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, { limit }, options)),
+    report: (count, { definition }) => `Removed ${plural(count, "durable action")} of ${sanitizeText(definition)}.`
   })
 }
 

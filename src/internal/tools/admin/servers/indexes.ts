@@ -329,7 +329,7 @@ export const indexOperations = {
       yield* dropIndex(tenant, input.definition, id, input.onProgress)
     }),
     reportProgress: (count) => `Removed the index from ${plural(count, "server")}.`,
-    report: (_, { index, version }) => `Dropped version ${version} of the index ${index}.`
+    report: (_, { definition, index, version }) => `Dropped version ${version} of the index ${index} of ${definition}.`
   })
 }
 

@@ -9,6 +9,7 @@
  * A *hosted* server is run on demand by a host process. A *started* one is started by the application, and has its own
  * *consumer* of its queue. The *manifest* is the stored description of a definition and its messages.
  */
+import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -19,6 +20,7 @@ import { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
 import { descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
 import * as DeadLetters from "../../../queue/deadLetters.ts"
 import { discardDeadLetter, discardDeadLetters } from "../../../queue/discard.ts"
@@ -30,6 +32,7 @@ import * as Purge from "../../../server/api/purge.ts"
 import { metadataInTransaction } from "../../../server/core/client/outgoingMessage.ts"
 import { checkSendOptions } from "../../../server/core/client/sendOptions.ts"
 import type { PurgeOptions } from "../../../server/definition/types/purge.ts"
+import { readAgenda } from "../../../server/storage/agenda/access.ts"
 import { ServerKeys } from "../../../server/storage/layout.ts"
 import { MAX_MESSAGE_BYTES } from "../../../server/storage/payloadErrors.ts"
 import { cancelTimer as cancelStoredTimer } from "../../../server/storage/timers/set.ts"
@@ -41,12 +44,14 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
+import { refuseChanged } from "../operation/listOptions.ts"
 import { readManifest, requireDefinition, requireServer } from "../operation/nameLookup.ts"
 import type { WithProgress } from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
+import { plural } from "../problems/problem.ts"
 import { readLockInfo } from "../problems/serverProblems.ts"
 import { explainInvalidTag, formatMismatch, validatePayload } from "./castValidation.ts"
-import { findServer } from "./list.ts"
+import { findServer, readServerSummary } from "./list.ts"
 
 /** Returns the manifest of a server's definition, and keys with which the server can be notified. */
 const resolveServer = Effect.fnUntraced(function*({ definition: name, tuid }: Input.Server) {
@@ -77,12 +82,22 @@ export const requeueDeadLetter = Effect.fnUntraced(function*(input: ServerItem) 
   if (!wasFound) return yield* deadLetterNotFound(input.id)
 })
 
-export const requeueAllDeadLetters = (server: Input.Server & WithProgress) =>
+/**
+ * Options of `Admin.deadLetters.requeueAll` and `Admin.deadLetters.removeAll`.
+ *
+ * @stability unstable
+ */
+export interface BulkDeadLetterOptions {
+  /** The id of the last dead letter to include. Later ones stay. Default: all are included. */
+  readonly upTo?: string
+}
+
+export const requeueAllDeadLetters = (server: Input.Server & DeadLetters.BulkOptions) =>
   Effect.andThen(
     runTransaction(() => findServer(server)),
     DeadLetters.requeueAll(
       (body) => runTransaction((tx) => Effect.flatMap(resolveServer(server), ({ keys }) => body(tx, keys))),
-      server.onProgress
+      server
     )
   )
 
@@ -98,10 +113,10 @@ export const removeDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
   if (!wasFound) return yield* deadLetterNotFound(input.id)
 })
 
-export const removeAllDeadLetters = (server: Input.Server & WithProgress) =>
+export const removeAllDeadLetters = (server: Input.Server & DeadLetters.BulkOptions) =>
   discardDeadLetters(
     (body) => runTransaction((tx) => Effect.flatMap(findServer(server), ({ keys }) => body(tx, keys))),
-    server.onProgress
+    server
   )
 
 /**
@@ -114,14 +129,56 @@ export const lock = Effect.fnUntraced(function*(definition: string, tuid: Tuple.
   return Option.isNone(held) ? Option.none() : Option.some(yield* readLockInfo(tx, server.definition, held.value))
 })
 
-export const unlock = Effect.fnUntraced(function*(server: Input.Server) {
-  const { manifest } = yield* Effect.andThen(findServer(server), resolveServer(server))
-  return yield* LockAdmin.unlock({ name: server.definition, hosted: manifest.hosted }, server.tuid)
+/**
+ * Options of `Admin.servers.unlock`.
+ *
+ * @stability unstable
+ */
+export interface UnlockOptions {
+  /** The `token` of the lock to break. If another message holds the lock by now, the operation fails. Default: any lock. */
+  readonly token?: string
+}
+
+export const unlock = Effect.fnUntraced(function*(input: Input.Server & Input.OrUndefined<UnlockOptions>) {
+  const { manifest } = yield* Effect.andThen(findServer(input), resolveServer(input))
+  const definition = { name: input.definition, hosted: manifest.hosted }
+  const held = yield* LockAdmin.lock(definition, input.tuid)
+  if (input.token !== undefined && Option.exists(held, ({ token }) => Bytes.toHex(token) !== input.token)) {
+    return yield* refuseChanged("token", `${formatAddress(input.definition, input.tuid)} has a new lock`)
+  }
+  return yield* LockAdmin.unlock(definition, input.tuid)
 })
 
-export const kill = Effect.fnUntraced(function*(server: Input.Server) {
+/**
+ * Options of `Admin.servers.kill`. The operation fails if the server has more than one of them allows. Default: no limits.
+ *
+ * @stability unstable
+ */
+export interface KillOptions {
+  /** Maximum number of messages, including the one that holds the lock. */
+  readonly maxMessages?: number
+  readonly maxDeadLetters?: number
+  readonly maxTimers?: number
+}
+
+/** Returns the limits that the server just meets. */
+export const readKillLimits = Effect.fnUntraced(function*(server: Input.Server) {
+  const { keys, tx } = yield* findServer(server)
+  const { deadLetters, queueLength, timers } = (yield* readServerSummary(tx, keys.ref)).row
+  return { maxMessages: queueLength, maxDeadLetters: deadLetters, maxTimers: timers }
+})
+
+const KILL_LIMITS = [["maxMessages", "message"], ["maxDeadLetters", "dead letter"], ["maxTimers", "timer"]] as const
+
+export const kill = Effect.fnUntraced(function*(server: Input.Server & Input.OrUndefined<KillOptions>) {
   const tenant = yield* CurrentTenant
-  yield* transact(tenant, findServer(server))
+  // The deletion itself must not read the queue, or it would conflict with each new message of a busy server.
+  const actual = yield* transact(tenant, readKillLimits(server))
+  for (const [option, noun] of KILL_LIMITS) {
+    if (actual[option] <= (server[option] ?? Infinity)) continue
+    const name = formatAddress(server.definition, server.tuid)
+    return yield* refuseChanged(option, `${name} has ${plural(actual[option], noun)} by now, not ${server[option]}`)
+  }
   // Deleting a hosted server also clears its index entries, which is harmless for a started server. Every server is
   // therefore treated as hosted, and the manifest is not needed.
   const definition = { name: server.definition, hosted: true }
@@ -187,8 +244,28 @@ export const cast = Effect.fnUntraced(function*(
   yield* dieIfAborted(tx)
 })
 
-export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {
+/**
+ * Options of `Admin.servers.cancelTimer`.
+ *
+ * @stability unstable
+ */
+export interface CancelTimerOptions {
+  /** When the timer is due. If a timer that does not repeat has another time by now, the operation fails. Default: any time. */
+  readonly dueAt?: DateTime.DateTime.Input
+}
+
+/** Returns when a timer is due, unless it has fired or repeats. A repeating timer stays the same one when its time moves on. */
+export const readDueAt = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
+  const position = (yield* (yield* readAgenda(tx, keys)).findTimer(input.id))?.position
+  return position === undefined || position.repeats ? undefined : Math.trunc(position.due)
+})
+
+export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem & { readonly dueAt: number | undefined }) {
+  const { keys, tx } = yield* findServer(input)
+  if (input.dueAt !== undefined && ((yield* readDueAt(input)) ?? input.dueAt) !== input.dueAt) {
+    return yield* refuseChanged("dueAt", `the timer ${printElement(input.id)} has been set again`)
+  }
   const wasFound = yield* cancelStoredTimer(tx, keys, input.id)
   if (!wasFound) return yield* new NameNotFound({ kind: "timer", missing: printElement(input.id) })
 })

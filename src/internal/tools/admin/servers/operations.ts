@@ -6,6 +6,8 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { isOrderedId, peek, readLastId } from "../../../queue/deadLetters.ts"
 import { clearDroppedCasts } from "../../../server/storage/idempotency/droppedCasts.ts"
 import { isTimerId } from "../../../server/storage/timers/options.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
@@ -19,7 +21,7 @@ import { DEFAULT_OLDER_THAN_MILLIS, plural } from "../problems/problem.ts"
 import * as ServerDetail from "./detail.ts"
 import { listEvents } from "./events.ts"
 import { listHistory } from "./history.ts"
-import { findServer, readServerPage } from "./list.ts"
+import { findServer, readServerPage, readServerSummary } from "./list.ts"
 import * as ServerAdmin from "./mutations.ts"
 import { getState } from "./state.ts"
 
@@ -174,6 +176,7 @@ export const serverOperations = {
   unlock: Operation.mutation("servers.unlock", {
     arguments: Input.server,
     description: "Break a server's lock and requeue the locked message",
+    options: { token: Input.filter(Input.text("Refuse if the lock has another token than this")) },
     run: ServerAdmin.unlock,
     report: (wasLocked, server) => wasLocked ? `Unlocked ${nameOf(server)}.` : `${nameOf(server)} was not locked.`
   }),
@@ -181,11 +184,17 @@ export const serverOperations = {
     arguments: Input.server,
     description: "Permanently delete a server, except for its durable actions",
     ownsTransactions: true,
+    options: {
+      maxMessages: Input.atMost("messages"),
+      maxDeadLetters: Input.atMost("dead letters"),
+      maxTimers: Input.atMost("timers")
+    },
+    pin: ServerAdmin.readKillLimits,
     confirm: Effect.fnUntraced(function*(server) {
-      const { deadLetters, queueLength, timers } = yield* ServerDetail.getServer(server)
-      const contents = `its state, ${plural(queueLength, "message")}, ${plural(deadLetters, "dead letter")} and ` +
-        plural(timers, "timer")
-      return `Permanently delete ${nameOf(server)} with ${contents}?`
+      const { maxDeadLetters, maxMessages, maxTimers } = yield* ServerAdmin.readKillLimits(server)
+      return `Permanently delete ${nameOf(server)} with its state, ${plural(maxMessages, "message")}, ` +
+        `${plural(maxDeadLetters, "dead letter")}, ${plural(maxTimers, "timer")}, and all its events, history and ` +
+        "idempotency keys?"
     }),
     run: ServerAdmin.kill,
     report: (_, server) => `Killed ${nameOf(server)}.`
@@ -226,6 +235,10 @@ export const serverOperations = {
   cancelTimer: Operation.mutation("servers.cancelTimer", {
     description: "Cancel a server's timer",
     arguments: [...Input.server, ["id", timerId]],
+    options: {
+      dueAt: Input.filter(Input.described(Input.asOf, "Refuse if the timer fires once, and at another time"))
+    },
+    pin: (input) => Effect.map(ServerAdmin.readDueAt(input), (dueAt) => ({ dueAt })),
     confirm: (input) => `Cancel timer ${input.id} of ${nameOf(input)}?`,
     run: ServerAdmin.cancelTimer,
     report: (_, input) => `Cancelled timer ${input.id} of ${nameOf(input)}.`
@@ -235,7 +248,8 @@ export const serverOperations = {
     arguments: [["definition", Input.definition]],
     run: ({ definition }) =>
       withAttempt((tx) => Effect.flatMap(requireDefinition(tx, definition), () => clearDroppedCasts(tx, definition))),
-    report: (count) => `Cleared the count of ${plural(count, "dropped cast")}.`
+    report: (count, { definition }) =>
+      `Cleared the count of ${plural(count, "dropped cast")} of ${sanitizeText(definition)}.`
   })
 }
 
@@ -243,6 +257,27 @@ const DEAD_LETTER = [...Input.server, [
   "id",
   Input.text("Id of a dead letter, as listed by `dead-letters list`")
 ]] as const
+
+const ALL_DEAD_LETTERS = {
+  arguments: Input.server,
+  options: {
+    upTo: Input.filter(Input.fromValidator<string>(
+      (id) => isOrderedId(id) ? undefined : `must be the id of a dead letter, not ${formatArgument(id)}`,
+      "text",
+      "Only the dead letters up to the one with this id"
+    ))
+  },
+  ownsTransactions: true as const,
+  pin: () => Effect.map(withAttempt(readLastId), (upTo) => ({ upTo }))
+}
+
+/** Counts the dead letters of a server. Those after `upTo` are not read, so the number is an upper bound if there are any. */
+const countSelected = Effect.fnUntraced(function*(input: Input.Server & { readonly upTo: string | undefined }) {
+  const { keys, tx } = yield* findServer(input)
+  const hasLater = input.upTo !== undefined && (yield* peek(tx, keys, 1, input.upTo)).length > 0
+  const { deadLetters } = (yield* readServerSummary(tx, keys.ref)).row
+  return `${hasLater ? "fewer than " : ""}${plural(deadLetters, "dead letter")}`
+})
 
 const formatRequeued = (count: number, server: Input.Server) =>
   `Requeued ${plural(count, "dead letter")} of ${nameOf(server)}.`
@@ -270,9 +305,9 @@ export const deadLetterOperations = {
     report: (_, server) => `Requeued a dead letter of ${nameOf(server)}.`
   }),
   requeueAll: Operation.mutation("deadLetters.requeueAll", {
-    arguments: Input.server,
     description: "Move all dead letters of a server, except calls, back to its queue",
-    ownsTransactions: true,
+    ...ALL_DEAD_LETTERS,
+    warn: (server) => Effect.map(countSelected(server), (count) => `This requeues ${count}, except for calls.`),
     run: ServerAdmin.requeueAllDeadLetters,
     count: ({ requeued }) => requeued,
     reportProgress: formatRequeued,
@@ -292,11 +327,10 @@ export const deadLetterOperations = {
     report: (_, server) => `Removed a dead letter of ${nameOf(server)}.`
   }),
   removeAll: Operation.mutation("deadLetters.removeAll", {
-    arguments: Input.server,
     description: "Permanently remove all dead letters of a server",
-    ownsTransactions: true,
-    confirm: (server) =>
-      Effect.as(findServer(server), `${DEAD_CALL_ADVICE} Permanently remove all dead letters of ${nameOf(server)}?`),
+    ...ALL_DEAD_LETTERS,
+    warn: (server) => Effect.map(countSelected(server), (count) => `This removes ${count}.`),
+    confirm: (server) => `${DEAD_CALL_ADVICE} Permanently remove these dead letters of ${nameOf(server)}?`,
     run: ServerAdmin.removeAllDeadLetters,
     report: (count, server) => `Removed ${plural(count, "dead letter")} of ${nameOf(server)}.`
   })

@@ -5,6 +5,7 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks"
 import { AdminText } from "./adminText.tsx"
 import { mutate, refreshQueries, RequestFailed } from "./api.ts"
 import { Button } from "./components.tsx"
+import { keepDetails } from "./notice.tsx"
 import { createSignal } from "./signal.ts"
 
 export interface Confirmation {
@@ -90,6 +91,11 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     // The browser can fire `close` after the next dialog has already opened.
     if (openDialog.get()?.confirmation === confirmation) openDialog.set(undefined)
   }
+  const changeFields = (changed: object | undefined) => {
+    setFields(changed)
+    // A refusal was about the earlier fields.
+    setProblem("")
+  }
   const submit = async (event: Event) => {
     event.preventDefault()
     if (fields === undefined || isBusy) return
@@ -105,7 +111,11 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     try {
       const { message } = await mutate({ ...confirmation.body, ...fields }, showProgress)
       close()
-      showToast(id, { title, text: confirmation.successText ?? message, phase: "succeeded" })
+      showToast(id, {
+        title,
+        text: confirmation.successText ?? keepDetails(confirmation.title, message),
+        phase: "succeeded"
+      })
       const { onSuccess = refreshQueries } = confirmation
       // `onSuccess` can navigate, and must not take the user from a page that they have opened meanwhile.
       if (location.href === href) onSuccess()
@@ -123,7 +133,7 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
       <form method="dialog" onSubmit={submit}>
         <h2 id="question">{confirmation.title}</h2>
         <div class="question">{confirmation.text}</div>
-        {confirmation.form?.(setFields)}
+        {confirmation.form?.(changeFields)}
         {problem === "" ? null : (
           <p class="problem" role="alert">
             <AdminText text={problem} />

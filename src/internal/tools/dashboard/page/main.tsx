@@ -8,6 +8,7 @@ import { Badge, Loading } from "./components.tsx"
 import { ConfirmDialog, Toasts } from "./confirmDialog.tsx"
 import { TIME_ZONE } from "./format.ts"
 import { Icon } from "./icons.tsx"
+import { Notice } from "./notice.tsx"
 import { WithPauseBanner } from "./pauseBanner.tsx"
 import { AllowedOperations } from "./permissions.ts"
 import { routeUrl, useRoute } from "./route.ts"
@@ -61,6 +62,7 @@ const App = () => {
           : (
             <AllowedOperations.Provider value={allowed}>
               <WithPauseBanner>
+                <Notice />
                 <view.component route={route} />
               </WithPauseBanner>
             </AllowedOperations.Provider>

@@ -12,7 +12,7 @@ const Warning = ({ body, set }: { readonly body: MutationBody; readonly set: (fi
       set(pinned)
     }, ({ message }: Error) => setText(message))
   }, [])
-  return (
+  return text === "" ? null : (
     <p role="status" aria-label="Warning">
       <strong>{text}</strong>
     </p>

@@ -7,15 +7,18 @@ import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
 import type * as Input from "../../admin/operation/input.ts"
+import { readManifest } from "../../admin/operation/nameLookup.ts"
+import { runTransaction } from "../../admin/operation/scan.ts"
 import { serverActions } from "../../admin/servers/durableActions.ts"
+import { outlinePayload } from "../../admin/servers/payloadOutline.ts"
 import { type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
 import { readListPage } from "../api/operations.ts"
 import type { Json } from "../api/types.ts"
 
 /** The paginated lists of a server. Each name is also the query parameter for that list's cursor. */
-export type ServerList = "queue" | "dead" | "timers" | "history" | "actions"
+export type ServerList = "queue" | "dead" | "timers" | "history" | "actions" | "events"
 
-/** The details of a server, a page of each of its lists, and its latest events. */
+/** The details of a server, and a page of each of its lists. */
 export type ServerPage = Json<Effect.Success<ReturnType<typeof readPage>>>
 
 const MAX_MESSAGES = 25
@@ -26,9 +29,9 @@ const MAX_TIMERS = 100
 const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server, cursors: Params, context: RunContext) {
   const display = { values: context.values }
   const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
-  // A read without a cursor has none that could expire.
-  const events = Admin.servers.events(definition, tuid, { ...display, limit: MAX_EVENTS, reverse: true }).pipe(
-    Effect.catchTag("CursorExpired", (error) => Effect.die(error))
+  // The events before an expired cursor have been deleted too.
+  const events = Admin.servers.events(definition, tuid, { ...page("events", MAX_EVENTS), reverse: true }).pipe(
+    Effect.catchTag("CursorExpired", () => Effect.succeed({ items: [], cursor: undefined }))
   )
   const parts = yield* transact(Effect.all({
     server: Admin.servers.get(definition, tuid, display),
@@ -43,7 +46,17 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server,
   return { ...parts, now: yield* Clock.currentTimeMillis, actions: { cursor, items } }
 })
 
+/** The form of a message's payload. It is `undefined` if the manifest does not describe it. */
+export type PayloadOutline = Effect.Success<ReturnType<typeof readOutline>>
+
+const readOutline = ({ definition = "", tag }: Params) =>
+  Effect.map(runTransaction((tx) => readManifest(tx, definition)), (manifest) => {
+    const description = manifest?.messages.find((message) => message.tag === tag)?.description
+    return { outline: description && outlinePayload(description) }
+  })
+
 export const endpoints: ReadonlyArray<Endpoint> = [
+  query("payload", (params) => Effect.succeed(() => readOutline(params))),
   query(
     "server",
     (params) =>

@@ -7,13 +7,16 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Admin from "../../../../Admin.ts"
 import type * as Tuple from "../../../../Tuple.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { getIndexKeys, ServerCount } from "../../../queue/readyIndex.ts"
 import * as Input from "../../admin/operation/input.ts"
+import { runTransaction } from "../../admin/operation/scan.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
 import { type Endpoint, type Params, query, type RunContext } from "../api/endpoint.ts"
 import { readListPage } from "../api/operations.ts"
 import type { Json } from "../api/types.ts"
 
-/** A page of servers. `definitions` has the names of all definitions. */
+/** A page of servers. `definitions` has the names of all definitions, and `total` the size of an unfiltered list of several pages. */
 export type ServersPage = Json<Effect.Success<ReturnType<typeof readPage>>>
 
 const MAX_SERVERS = 50
@@ -23,16 +26,27 @@ const parsePrefix = (text: string | undefined): Tuple.Tuple | undefined => {
   if (text === undefined || text.trim() === "") return undefined
   // Also accept an array without its closing bracket.
   const parsed = [text, `${text}]`].map(Admin.parseElement).find(Result.isSuccess)
-  if (parsed === undefined) return [text]
+  if (parsed === undefined) return [text.trim()]
   return Array.isArray(parsed.success) ? parsed.success : [parsed.success]
 }
+
+const countServers = (definitions: ReadonlyArray<string>) =>
+  runTransaction((tx) => {
+    const counts = definitions.map((name) => ServerCount.of(getIndexKeys(tx.prefix, name)).get(tx, [], "snapshot"))
+    return Effect.map(allReads(counts), (all) => all.reduce<number>((sum, count = 0) => sum + count, 0))
+  })
 
 const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck }: Params, context: RunContext) {
   const { names: definitions } = yield* context.samples.names
   const { list } = serverOperations
   const input = yield* Input.decodeCall(list, [{ definition, prefix: parsePrefix(prefix), stuck: stuck === "1" }])
   const page = yield* readListPage(list, input as never, { limit: MAX_SERVERS, cursor }, context)
-  return { ...page, now: yield* Clock.currentTimeMillis, definitions }
+  const isFiltered = parsePrefix(prefix) !== undefined || stuck === "1"
+  const hasPages = cursor !== undefined || page.cursor !== undefined
+  const total = hasPages && !isFiltered
+    ? yield* countServers(definition === undefined ? definitions : [definition])
+    : undefined
+  return { ...page, total, now: yield* Clock.currentTimeMillis, definitions }
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [

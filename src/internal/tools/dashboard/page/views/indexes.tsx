@@ -1,24 +1,22 @@
 // The secondary indexes, with the lookup of a key, the progress of their backfills and the servers that cannot be indexed.
 import { useState } from "preact/hooks"
-import type { Responses } from "../../api/types.ts"
-import { type Row, useOperation, usePolled } from "../api.ts"
-import { Badge, Button, Card, Loaded, None, Page, Table, type Tone } from "../components.tsx"
+import { type Row, useOperation } from "../api.ts"
+import { Badge, Card, Loaded, None, Page, Table, type Tone } from "../components.tsx"
 import { boundedCount } from "../format.ts"
 import { ServerLink } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import type { ViewProps } from "../route.ts"
+import { keyOf, Lookup, PageButtons } from "./indexLookup.tsx"
 
 /** One version of an index. Its backfill adds the servers that existed before it, in tuid order. */
 type IndexRow = Row<"indexes.list">
-
-const keyOf = ({ definition, name, version }: IndexRow) => JSON.stringify([definition, name, version])
 
 export const Indexes = ({ route: { params } }: ViewProps) => (
   <Page title="Indexes" subtitle="Secondary indexes over the states of hosted servers">
     <Loaded polled={useOperation("indexes.list", { definition: params["definition"] })}>
       {({ items }) => (
         <>
-          {items.length > 0 && <Lookup indexes={items} />}
+          {items.length > 0 && <Lookup key={params["lookup"]} indexes={items} params={params} />}
           <Card title="Indexes">
             <Table
               label="Indexes"
@@ -61,7 +59,7 @@ const cells = ({ backfilledTo, definition, name, problems, status, unindexed, un
       tone="danger"
       verb="Drop"
       object={`${name} version ${version}`}
-      question="Drop this index?"
+      question={`Drop version ${version} of the index ${name} of ${definition}?`}
       body={{ operation: "indexes.drop", definition, index: name, version }}
     >
       Version {version} of <code>{name}</code> will be deleted from every server of{" "}
@@ -70,96 +68,6 @@ const cells = ({ backfilledTo, definition, name, problems, status, unindexed, un
     </MutationButton>
   </span>
 ]
-
-const PageButtons = ({ cursor, next, onChange }: {
-  readonly cursor: string | undefined
-  readonly next: string | undefined
-  readonly onChange: (cursor: string | undefined) => void
-}) => (
-  <>
-    {cursor && <Button small onPress={() => onChange(undefined)}>First page</Button>}
-    {next && <Button small onPress={() => onChange(next)}>Next page</Button>}
-  </>
-)
-
-interface Query {
-  readonly definition: string
-  readonly index: string
-  readonly version: number
-  readonly key: string
-}
-
-/** The key is not part of the route, because it can be secret and the browser's history would keep it. */
-const Lookup = ({ indexes }: { readonly indexes: ReadonlyArray<IndexRow> }) => {
-  const [query, setQuery] = useState<Query>()
-  // The page moves its empty cards to the end. The `div` keeps an empty result below the form.
-  return (
-    <div>
-      <form
-        class="search"
-        role="search"
-        aria-label="Servers by key"
-        onSubmit={(event) => {
-          event.preventDefault()
-          const fields = new FormData(event.currentTarget)
-          const [definition, index, version] = JSON.parse(fields.get("index") as string)
-          setQuery({ definition, index, version, key: fields.get("key") as string })
-        }}
-      >
-        <label>
-          <span>Index</span>
-          <select name="index">
-            {indexes.map((row) => (
-              <option key={keyOf(row)} value={keyOf(row)}>{row.definition} {row.name}, version {row.version}</option>
-            ))}
-          </select>
-        </label>
-        <label class="grow">
-          <span>Key or its first elements</span>
-          <input
-            name="key"
-            type="search"
-            class="mono"
-            placeholder='ada@example.org or ["London", 36]'
-            required
-            spellcheck={false}
-            autocomplete="off"
-          />
-        </label>
-        <button type="submit" class="button primary">Find servers</button>
-      </form>
-      {query && <Matches key={JSON.stringify(query)} query={query} />}
-    </div>
-  )
-}
-
-const Matches = ({ query }: { readonly query: Query }) => {
-  const [cursor, setCursor] = useState<string>()
-  const polled = usePolled<Responses["indexes.find"]>("indexes.find", undefined, { ...query, cursor, limit: 25 })
-  return (
-    <Card
-      title="Matching servers"
-      note={`${query.key} in ${query.definition} ${query.index}, version ${query.version}`}
-      actions={<PageButtons cursor={cursor} next={polled.data?.cursor} onChange={setCursor} />}
-    >
-      <Loaded polled={polled}>
-        {({ items }) => (
-          <Table
-            label="Matching servers"
-            empty={cursor === undefined
-              ? `No key begins with these elements. 7 is a number, and "7" a string. Write 4.50 as 4.5.`
-              : "None on this page."}
-            columns={[{ title: "Server" }]}
-            rows={items.map(({ tuid }) => ({
-              key: tuid.text,
-              cells: [<ServerLink key="server" definition={query.definition} tuid={tuid.text} />]
-            }))}
-          />
-        )}
-      </Loaded>
-    </Card>
-  )
-}
 
 const Problems = ({ index: { definition, name, version } }: { readonly index: IndexRow }) => {
   const [cursor, setCursor] = useState<string>()

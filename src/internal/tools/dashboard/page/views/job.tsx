@@ -27,7 +27,14 @@ export const Job = ({ route: { params } }: ViewProps) => {
   if (job === undefined) {
     return (
       <Page title="Job">
-        <Loading failed={failed} />
+        {/* A job is gone after a removal or at the end of its retention, which is not a failure. */}
+        {failed?.status === 404
+          ? (
+            <p class="hint" role="status">
+              {failed.message} <a href={routeUrl("jobs", { type: params["type"] })}>List the jobs of its type</a>
+            </p>
+          )
+          : <Loading failed={failed} />}
       </Page>
     )
   }
@@ -53,7 +60,18 @@ export const Job = ({ route: { params } }: ViewProps) => {
             )} · <StateBadge state={state} isCancelled={isCancelled} />
         </>
       }
-      actions={<JobButtons large job={toJobRef(job)} state={state} isCancelled={isCancelled} name={name} noun={noun} />}
+      actions={
+        <JobButtons
+          large
+          job={toJobRef(job)}
+          state={state}
+          isCancelled={isCancelled}
+          name={name}
+          asOf={job.endedAt ?? job.addedAt}
+          owner={action && `${action.definition} ${action.tuid.text}`}
+          onRemoved={() => location.replace(routeUrl("jobs", { type, state }))}
+        />
+      }
     >
       <StaleWarning failed={failed} />
       {job.error === "" || isCancelled ?

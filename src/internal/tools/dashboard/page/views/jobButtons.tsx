@@ -1,22 +1,28 @@
-// The dashboard's buttons that cancel, requeue or remove one job, or the durable action that it runs. A requeue sends the state
-// that the operator has seen, so it is refused if the job has started or finished in the meantime.
+// The dashboard's buttons that cancel, requeue or remove one job, or the durable action that it runs. Each sends the state
+// that the operator has seen, so it is refused if the job has started, ended or been added again in the meantime.
 import type { JobState } from "../../../../../Jobs.ts"
-import { isLibraryType, type JobRef } from "../links.tsx"
+import { isLibraryType, type JobRef, jobTypeName } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 import { withWarning } from "../warning.tsx"
 
-export const JobButtons = ({ isCancelled, job: { id, type }, large = false, name, noun, state }: {
+export const JobButtons = ({ asOf, isCancelled, job: { id, type }, large = false, name, onRemoved, owner, state }: {
   readonly job: JobRef
   readonly state: JobState
   readonly isCancelled?: boolean | undefined
   readonly name: string
-  readonly noun: "job" | "durable action"
+  /** When the job ended, or else when it was added. */
+  readonly asOf: number | undefined
+  /** The name of the server, if the job runs one of its durable actions. */
+  readonly owner: string | undefined
+  readonly onRemoved?: () => void
   readonly large?: boolean
 }) => {
   const shared = { large, object: name }
   const verb = state === "pending" ? "Run now" : "Requeue"
-  const body = { operation: "jobs.requeue", type, id, state } as const
-  const isLast = noun === "durable action" && state !== "pending"
+  const seen = { type, id, state, asOf }
+  const body = { operation: "jobs.requeue", ...seen } as const
+  const subject = owner === undefined ? `the job ${name} of ${jobTypeName(type)}` : `${name} of ${owner}`
+  const isLast = owner !== undefined && state !== "pending"
   const canCancel = (state === "pending" || state === "running") && !isCancelled && !isLibraryType(type)
   return (
     <>
@@ -26,7 +32,7 @@ export const JobButtons = ({ isCancelled, job: { id, type }, large = false, name
           <MutationButton
             {...shared}
             verb={verb}
-            question={state === "pending" ? `Run this ${noun} now?` : `Requeue this ${noun}?`}
+            question={state === "pending" ? `Run ${subject} now?` : `Requeue ${subject}?`}
             {...state === "pending" ? { body } : withWarning(body)}
           >
             <code>{name}</code>{" "}
@@ -38,8 +44,8 @@ export const JobButtons = ({ isCancelled, job: { id, type }, large = false, name
         <MutationButton
           {...shared}
           verb="Cancel job"
-          question="Cancel this job?"
-          body={{ operation: "jobs.cancel", type, id }}
+          question={`Cancel ${subject}?`}
+          body={{ operation: "jobs.cancel", ...seen }}
         >
           <code>{name}</code>{" "}
           {state === "running" ? "will be told to stop" : "will not run"}, and keeps its data. Nothing that it has done
@@ -50,8 +56,10 @@ export const JobButtons = ({ isCancelled, job: { id, type }, large = false, name
         {...shared}
         tone="danger"
         verb="Remove"
-        question={`Remove this ${noun}?`}
-        body={{ operation: "jobs.remove", type, id }}
+        question={`Remove ${subject}?`}
+        successText={`Removed ${subject}.`}
+        onSuccess={onRemoved}
+        body={{ operation: "jobs.remove", ...seen }}
       >
         <code>{name}</code> will be permanently deleted.{state === "running" ? " Its handler will be interrupted." : ""}
       </MutationButton>

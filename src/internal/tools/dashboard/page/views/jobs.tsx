@@ -23,8 +23,12 @@ export const Jobs = ({ route: { params } }: ViewProps) => {
           const selected = type === undefined ? undefined : items[0]
           return (
             <>
-              <Card title="Types">
-                {selected === undefined ? <JobTypes types={items} /> : <AllTypes selected={selected} />}
+              {/* The other types are left out, because they would push the list of jobs out of the window. */}
+              <Card
+                title={selected === undefined ? "Types" : "Type"}
+                actions={selected && <a class="button plain small" href={routeUrl("jobs")}>All types</a>}
+              >
+                <JobTypes types={items} />
                 {type === undefined && (
                   <Pager first={cursor && routeUrl("jobs")} next={next && routeUrl("jobs", { cursor: next })} />
                 )}
@@ -129,12 +133,6 @@ const PrefixForm = ({ filter, onInput, text }: {
   </form>
 )
 
-/** Lists all job types. The selected one has the counts that the rest of the page shows. */
-const AllTypes = ({ selected }: { readonly selected: JobTypeRow }) => {
-  const all = useOperation("jobs.types").data?.items ?? [selected]
-  return <JobTypes types={all.map((row) => row.type.text === selected.type.text ? selected : row)} />
-}
-
 const PauseButton = ({ type: { isPaused, type: { text: type } } }: { readonly type: JobTypeRow }) =>
   isPaused
     ? (
@@ -142,7 +140,7 @@ const PauseButton = ({ type: { isPaused, type: { text: type } } }: { readonly ty
         tone="primary"
         verb="Resume"
         object={jobTypeName(type)}
-        question="Resume this job type?"
+        question={`Resume the job type ${jobTypeName(type)}?`}
         body={{ operation: "jobs.resume", type }}
       >
         Workers in all processes will resume claiming <code>{jobTypeName(type)}</code> jobs.
@@ -152,7 +150,7 @@ const PauseButton = ({ type: { isPaused, type: { text: type } } }: { readonly ty
       <MutationButton
         verb="Pause"
         object={jobTypeName(type)}
-        question="Pause this job type?"
+        question={`Pause the job type ${jobTypeName(type)}?`}
         body={{ operation: "jobs.pause", type }}
       >
         Workers in all processes will stop claiming <code>{jobTypeName(type)}</code>{" "}
@@ -195,7 +193,8 @@ const JobList = ({ cursor, data, filter }: {
                 state={job.state}
                 isCancelled={job.isCancelled}
                 name={job.action?.tag ?? job.id.text}
-                noun={job.action ? "durable action" : "job"}
+                asOf={job.endedAt ?? job.addedAt}
+                owner={job.action && `${job.action.definition} ${job.action.tuid.text}`}
               />
             </span>
           ]
@@ -223,13 +222,13 @@ const JobName = ({ job }: { readonly job: Row<"jobs.list"> }) => (
 /** The buttons that requeue or remove the jobs of a filter, on all its pages. `row` counts those of every prefix. */
 const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: JobState; readonly row: JobTypeRow }) => {
   const hasCancelled = state === "dead" && row.cancelled !== undefined
-  const jobs = prefix === undefined ? `all ${state} jobs` : `the ${state} jobs with this prefix`
+  const jobs = `the ${state} jobs of ${jobTypeName(type)}${prefix === undefined ? "" : ` with the prefix ${prefix}`}`
   const subject = (
     <>
-      All {state} jobs of type <code>{jobTypeName(type)}</code>{" "}
-      {prefix === undefined ? `(currently ${exact(row.counts[state])})` : (
+      The jobs of type <code>{jobTypeName(type)}</code> that are {state} now
+      {prefix !== undefined && (
         <>
-          with the id prefix <code>{prefix}</code>
+          {" "}and have the id prefix <code>{prefix}</code>
         </>
       )}
     </>
@@ -255,16 +254,16 @@ const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: Jo
           question={`Requeue ${jobs}?`}
           {...withWarning({ operation: "jobs.requeueAll", type, state, prefix })}
         >
-          {subject} will return to pending.{hasCancelled && " Cancelled jobs are skipped."}
+          {subject} will return to pending.
         </MutationButton>
       )}
       <MutationButton
         tone="danger"
         verb="Remove all"
         question={`Remove ${jobs}?`}
-        body={{ operation: "jobs.removeAll", type, state, prefix }}
+        {...withWarning({ operation: "jobs.removeAll", type, state, prefix })}
       >
-        {subject} will be permanently deleted.{hasCancelled && " So will the cancelled ones."}
+        {subject} will be permanently deleted.{hasCancelled && " That includes the cancelled ones."}
       </MutationButton>
     </>
   )

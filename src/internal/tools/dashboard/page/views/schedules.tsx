@@ -5,6 +5,7 @@ import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../compon
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { UnlessTenantPaused } from "../pauseBanner.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
+import { withWarning } from "../warning.tsx"
 
 type ScheduleRow = Row<"schedules.list">
 
@@ -61,13 +62,14 @@ const ScheduleState = ({ now, row }: { readonly row: ScheduleRow; readonly now: 
 }
 
 const Buttons = ({ row: { isPaused, name, type: { text: type } } }: { readonly row: ScheduleRow }) => {
+  const subject = `the schedule ${name} of ${type}`
   const toggle = isPaused ? "Resume" : "Pause"
   return (
     <span class="actions end">
       <MutationButton
         verb={toggle}
         object={name}
-        question={`${toggle} this schedule?`}
+        question={`${toggle} ${subject}?`}
         body={{ operation: isPaused ? "schedules.resume" : "schedules.pause", type, name }}
       >
         <code>{name}</code> {isPaused ? "will restart from the current time." : "will add no jobs until it is resumed."}
@@ -75,8 +77,8 @@ const Buttons = ({ row: { isPaused, name, type: { text: type } } }: { readonly r
       <MutationButton
         verb="Run now"
         object={name}
-        question="Run this schedule now?"
-        body={{ operation: "schedules.run", type, name }}
+        question={`Run ${subject} now?`}
+        {...withWarning({ operation: "schedules.run", type, name })}
       >
         One <code>{type}</code> job will be added by a process that runs{" "}
         <code>{name}</code>. Regular occurrences are not affected.
@@ -84,10 +86,10 @@ const Buttons = ({ row: { isPaused, name, type: { text: type } } }: { readonly r
       <MutationButton
         verb="Reset"
         object={name}
-        question="Reset this schedule?"
+        question={`Reset ${subject}?`}
         body={{ operation: "schedules.reset", type, name }}
       >
-        <code>{name}</code> will restart from the current time. Missed occurrences will be dropped.
+        <code>{name}</code> will restart from the current time. Missed occurrences and requested runs will be dropped.
       </MutationButton>
     </span>
   )

@@ -2,10 +2,11 @@
 // execution.
 import { useEffect, useRef } from "preact/hooks"
 import { type Row, useOperation } from "../api.ts"
-import { Card, Loaded, None, Page, Table } from "../components.tsx"
+import { Button, Card, Loaded, None, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
 import { describeSubject, jobTypeName, SubjectLink } from "../links.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
+import { keyOf, lookUp } from "./indexLookup.tsx"
 import { StateBadge } from "./jobTypes.tsx"
 import { Health } from "./serverTable.tsx"
 import { StatusBadges } from "./workflows.tsx"
@@ -61,6 +62,36 @@ const MatchState = ({ match }: { readonly match: Row<"tenants.search"> }) => {
 
 const formatMatches = (count: number) => count === 0 ? undefined : plural(count, "match", "matches")
 
+const MAX_INDEXES = 12
+
+/** The search reads no index, because it does not know which one has the text as a key. */
+const IndexLookups = ({ text }: { readonly text: string }) => {
+  const indexes =
+    useOperation("indexes.list", {}, POLL_MILLIS).data?.items.filter(({ status }) => status !== "dropping") ?? []
+  return indexes.length === 0 ?
+    null :
+    (
+      <Card title="Indexed values" actions={<a class="button plain small" href={routeUrl("indexes")}>All indexes</a>}>
+        <div class="alert-body">
+          <p>
+            The search does not cover the values in a server's state. Look up <code>{text}</code> in an index:
+          </p>
+          <div class="actions">
+            {indexes.slice(0, MAX_INDEXES).map(({ definition, name, version }) => (
+              <Button
+                key={keyOf({ definition, name, version })}
+                small
+                onPress={() => lookUp({ definition, index: name, version, key: text })}
+              >
+                {definition} {name}, version {version}
+              </Button>
+            ))}
+          </div>
+        </div>
+      </Card>
+    )
+}
+
 export const Search = ({ route: { params } }: ViewProps) => (
   <Page
     title="Search"
@@ -112,5 +143,6 @@ export const Search = ({ route: { params } }: ViewProps) => (
         </Card>
       )}
     </Loaded>
+    <IndexLookups text={params["text"] ?? ""} />
   </Page>
 )

@@ -3,9 +3,18 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks"
 import type { ServersPage } from "../../queries/servers.ts"
 import { queryPath, usePolled } from "../api.ts"
 import { Card, Loaded, Page, Pager } from "../components.tsx"
-import { plural } from "../format.ts"
+import { exact, plural } from "../format.ts"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
 import { ServerTable } from "./serverTable.tsx"
+
+const describeCount = (
+  { cursor: next, items: { length }, total = 0 }: ServersPage,
+  cursor: string | undefined
+): string => {
+  if (cursor === undefined && next === undefined) return plural(length, "server")
+  // The total leaves out the servers that have messages but no state yet.
+  return total > length ? `${exact(length)} of ${plural(total, "server")}` : `${plural(length, "server")} on this page`
+}
 
 export const Servers = ({ route: { params } }: ViewProps) => {
   const polled = usePolled<ServersPage>(queryPath("servers", params))
@@ -19,7 +28,7 @@ export const Servers = ({ route: { params } }: ViewProps) => {
       <Search params={search} definitions={definitions.current} />
       <Card
         title={search["stuck"] === "1" ? "Servers that need attention" : "Servers"}
-        note={data === undefined ? undefined : plural(data.items.length, "server")}
+        note={data && describeCount(data, cursor)}
       >
         <Loaded polled={polled}>
           {(data) => (

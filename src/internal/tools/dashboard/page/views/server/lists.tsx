@@ -2,14 +2,14 @@
 // durable actions.
 import type { HistoryRow } from "../../../../admin/servers/history.ts"
 import type { ServerPage } from "../../../queries/server.ts"
-import { Badge, Card, Count, Countdown, Disclosure, None, RelativeTime, Table, type Tone } from "../../components.tsx"
-import { duration, interval, storedValue } from "../../format.ts"
+import { Badge, Count, Countdown, Disclosure, None, RelativeTime, Table, type Tone } from "../../components.tsx"
+import { absoluteTime, duration, interval, storedValue } from "../../format.ts"
 import { jobUrl, toJobRef } from "../../links.tsx"
-import { ACTIONS_COLUMN } from "../../mutationButton.tsx"
+import { ACTIONS_COLUMN, MutationButton } from "../../mutationButton.tsx"
 import { ErrorLine } from "../../problems.tsx"
 import { JobButtons } from "../jobButtons.tsx"
 import { TONES } from "../jobTypes.tsx"
-import { ListCard, type SectionProps } from "./shared.tsx"
+import { addressOf, ListCard, type SectionProps, ServerName, serverName } from "./shared.tsx"
 
 const OUTCOME_TONES: Readonly<Record<HistoryRow["outcome"], Tone>> = {
   reply: "good",
@@ -77,6 +77,28 @@ const Recurrence = ({ recurrence }: Pick<ServerPage["timers"]["items"][number], 
   return `every ${interval(recurrence.everyMillis)}`
 }
 
+const CancelTimerButton = ({ data, timer: { dueAt, id, recurrence, tag } }: {
+  readonly data: ServerPage
+  readonly timer: ServerPage["timers"]["items"][number]
+}) =>
+  id === undefined ? null : (
+    <MutationButton
+      tone="danger"
+      verb="Cancel timer"
+      object={id}
+      question={`Cancel the timer ${id} of ${serverName(data)}?`}
+      body={{
+        operation: "servers.cancelTimer",
+        ...addressOf(data),
+        id,
+        dueAt: recurrence === undefined ? dueAt : undefined
+      }}
+    >
+      <ServerName data={data} /> will not receive <code>{tag ?? "its message"}</code>{" "}
+      {recurrence === undefined ? `at ${absoluteTime(dueAt)}` : "from this timer any more"}.
+    </MutationButton>
+  )
+
 export const Timers = (props: SectionProps) => {
   const { now, server, timers } = props.data
   return (
@@ -90,14 +112,28 @@ export const Timers = (props: SectionProps) => {
       <Table
         label="Timers"
         empty="No timers."
-        columns={[{ title: "Timer" }, { title: "Message" }, { title: "Due" }, { title: "Repeats" }]}
+        columns={[
+          { title: "Message", grows: true },
+          { title: "Timer" },
+          { title: "Due" },
+          { title: "Repeats" },
+          ACTIONS_COLUMN
+        ]}
         rows={timers.items.map((timer) => ({
           key: timer.id ?? String(timer.dueAt),
           cells: [
+            <Disclosure
+              key="message"
+              title={timer.tag ?? "unreadable message"}
+              label={`Payload of the timer ${timer.id ?? ""}`}
+              text={storedValue(timer.payload)}
+            />,
             <span key="id" class="mono">{timer.id ?? "unreadable"}</span>,
-            timer.tag ?? <None key="tag" />,
             <Countdown key="at" at={timer.dueAt} now={now} />,
-            <Recurrence key="recurrence" recurrence={timer.recurrence} />
+            <Recurrence key="recurrence" recurrence={timer.recurrence} />,
+            <span key="actions" class="actions end">
+              <CancelTimerButton data={props.data} timer={timer} />
+            </span>
           ]
         }))}
       />
@@ -105,23 +141,31 @@ export const Timers = (props: SectionProps) => {
   )
 }
 
-export const Events = ({ data: { events, now } }: { readonly data: ServerPage }) => (
-  <Card title="Latest events">
-    <Table
-      label="Latest events"
+export const Events = (props: SectionProps) => {
+  const { events, now } = props.data
+  return (
+    <ListCard
+      {...props}
+      list="events"
+      title={props.params["events"] === undefined ? "Latest events" : "Older events"}
       empty="No events."
-      columns={[{ title: "Event", grows: true }, { title: "Emitted", alignEnd: true }, { title: "Cursor" }]}
-      rows={events.items.map(({ cursor, emittedAt, event }) => ({
-        key: cursor,
-        cells: [
-          <Disclosure key="event" label={`Event ${cursor}`} text={storedValue(event)} />,
-          <RelativeTime key="at" at={emittedAt} now={now} />,
-          <span key="cursor" class="mono id" title={cursor}>{cursor}</span>
-        ]
-      }))}
-    />
-  </Card>
-)
+    >
+      <Table
+        label="Events"
+        empty="No events."
+        columns={[{ title: "Event", grows: true }, { title: "Emitted", alignEnd: true }, { title: "Cursor" }]}
+        rows={events.items.map(({ cursor, emittedAt, event }) => ({
+          key: cursor,
+          cells: [
+            <Disclosure key="event" label={`Event ${cursor}`} text={storedValue(event)} />,
+            <RelativeTime key="at" at={emittedAt} now={now} />,
+            <span key="cursor" class="mono id" title={cursor}>{cursor}</span>
+          ]
+        }))}
+      />
+    </ListCard>
+  )
+}
 
 export const DurableActions = (props: SectionProps) => {
   const { actions, now } = props.data
@@ -157,7 +201,15 @@ export const DurableActions = (props: SectionProps) => {
               ? <None key="job" />
               : <a key="job" href={jobUrl(toJobRef(job))} aria-label={`Open the job of ${tag}`}>Open</a>,
             <span key="actions" class="actions end">
-              {job && <JobButtons job={toJobRef(job)} state={state} name={tag} noun="durable action" />}
+              {job && (
+                <JobButtons
+                  job={toJobRef(job)}
+                  state={state}
+                  asOf={endedAt}
+                  name={tag}
+                  owner={serverName(props.data)}
+                />
+              )}
             </span>
           ]
         }))}

@@ -3,10 +3,11 @@
 import { DEAD_CALL_ADVICE } from "../../../../admin/display/deadCalls.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Count, Countdown, Disclosure, RelativeTime, Table } from "../../components.tsx"
-import { plural, storedValue } from "../../format.ts"
+import { storedValue } from "../../format.ts"
 import { ACTIONS_COLUMN, MutationButton } from "../../mutationButton.tsx"
 import { ErrorLine } from "../../problems.tsx"
-import { addressOf, ListCard, type SectionProps, ServerName } from "./shared.tsx"
+import { withWarning } from "../../warning.tsx"
+import { addressOf, ListCard, type SectionProps, ServerName, serverName } from "./shared.tsx"
 
 export type Message = ServerPage["queue"]["items"][number]
 
@@ -28,6 +29,7 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
       <code>{nameOf(message)}</code> of <ServerName data={data} />
     </>
   )
+  const name = `${nameOf(message)} of ${serverName(data)}`
   const caller = message.isCall ? " If its caller is still waiting, the call fails." : ""
   return (
     <>
@@ -36,7 +38,7 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
           {...shared}
           tone="primary"
           verb="Retry now"
-          question="Retry this message now?"
+          question={`Retry ${name} now?`}
           body={{ ...body, operation: "messages.retry" }}
         >
           {subject} will be handled again without waiting for its next retry.
@@ -45,7 +47,8 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
       <MutationButton
         {...shared}
         verb="Dead-letter"
-        question="Dead-letter this message?"
+        question={`Dead-letter ${name}?`}
+        successText={`Dead-lettered ${name}.`}
         body={{ ...body, operation: "messages.deadLetter" }}
       >
         {subject}{" "}
@@ -56,7 +59,8 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
         {...shared}
         tone="danger"
         verb="Remove"
-        question="Remove this message?"
+        question={`Remove ${name}?`}
+        successText={`Removed ${name}.`}
         body={{ ...body, operation: "messages.remove" }}
       >
         {subject} will be permanently deleted without being handled.{caller}
@@ -113,37 +117,52 @@ export const Queue = (props: SectionProps) => {
   )
 }
 
-/** The buttons for one dead letter, or for all of them. */
-export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage; readonly letter?: Message }) => {
-  const body = { ...addressOf(data), id: letter?.id }
-  const [suffix, noun] = letter === undefined ? [" all", "all dead letters"] : ["", "this dead letter"]
-  const object = letter && nameOf(letter)
-  const advice = letter?.isCall !== false && DEAD_CALL_ADVICE
-  const subject = (
-    <>
-      {letter === undefined ? plural(data.server.deadLetters, "dead letter") : <code>{object}</code>} of{" "}
-      <ServerName data={data} />
-    </>
-  )
+export const AllDeadLettersButtons = ({ data }: { readonly data: ServerPage }) => (
+  <>
+    <MutationButton
+      verb="Requeue all"
+      question={`Requeue the dead letters of ${serverName(data)}?`}
+      {...withWarning({ operation: "deadLetters.requeueAll", ...addressOf(data) })}
+    >
+      The present dead letters of <ServerName data={data} />{" "}
+      will move to the end of the queue, with no failed attempts. Calls are not requeued, and remain dead letters.{" "}
+      {DEAD_CALL_ADVICE}
+    </MutationButton>
+    <MutationButton
+      tone="danger"
+      verb="Remove all"
+      question={`Remove the dead letters of ${serverName(data)}?`}
+      {...withWarning({ operation: "deadLetters.removeAll", ...addressOf(data) })}
+    >
+      The present dead letters of <ServerName data={data} /> will be permanently deleted. {DEAD_CALL_ADVICE}
+    </MutationButton>
+  </>
+)
+
+const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage; readonly letter: Message }) => {
+  const body = { ...addressOf(data), id: letter.id }
+  const name = `the dead letter ${nameOf(letter)} of ${serverName(data)}`
+  const advice = letter.isCall && DEAD_CALL_ADVICE
   return (
     <>
       <MutationButton
-        verb={`Requeue${suffix}`}
-        object={object}
-        question={`Requeue ${noun}?`}
-        body={{ ...body, operation: letter === undefined ? "deadLetters.requeueAll" : "deadLetters.requeue" }}
+        verb="Requeue"
+        object={nameOf(letter)}
+        question={`Requeue ${name}?`}
+        successText={`Requeued ${name}.`}
+        body={{ ...body, operation: "deadLetters.requeue" }}
       >
-        {subject} will move to the end of the queue, with no failed attempts.
-        {letter === undefined && " Calls are not requeued, and remain dead letters."} {advice}
+        <code>{nameOf(letter)}</code> will move to the end of the queue, with no failed attempts. {advice}
       </MutationButton>
       <MutationButton
         tone="danger"
-        verb={`Remove${suffix}`}
-        object={object}
-        question={`Remove ${noun}?`}
-        body={{ ...body, operation: letter === undefined ? "deadLetters.removeAll" : "deadLetters.remove" }}
+        verb="Remove"
+        object={nameOf(letter)}
+        question={`Remove ${name}?`}
+        successText={`Removed ${name}.`}
+        body={{ ...body, operation: "deadLetters.remove" }}
       >
-        {subject} will be permanently deleted. {advice}
+        <code>{nameOf(letter)}</code> will be permanently deleted. {advice}
       </MutationButton>
     </>
   )
@@ -158,7 +177,7 @@ export const DeadLetters = (props: SectionProps) => {
       title="Dead letters"
       total={data.server.deadLetters}
       empty="No dead letters."
-      actions={data.server.deadLetters > 1 ? <DeadLetterButtons data={data} /> : undefined}
+      actions={data.server.deadLetters > 1 ? <AllDeadLettersButtons data={data} /> : undefined}
     >
       <Table
         label="Dead letters"

@@ -9,8 +9,8 @@ import { MutationButton } from "../../mutationButton.tsx"
 import { ErrorBlock, Remedy, toneOf } from "../../problems.tsx"
 import { routeUrl } from "../../route.ts"
 import { JobButtons } from "../jobButtons.tsx"
-import { DeadLetterButtons, type Message, MessageButtons, Payload } from "./messages.tsx"
-import { addressOf, ServerName } from "./shared.tsx"
+import { AllDeadLettersButtons, type Message, MessageButtons, Payload } from "./messages.tsx"
+import { addressOf, ServerName, serverName } from "./shared.tsx"
 
 type Problem = ServerPage["server"]["problems"][number]
 
@@ -97,13 +97,14 @@ const repairs = (data: ServerPage, { _tag, job }: Problem): ComponentChildren =>
             job={toJobRef(job)}
             state={action.state}
             name={`the ${action.state === "dead" ? "dead" : "blocked"} ${action.tag}`}
-            noun="durable action"
+            asOf={action.endedAt}
+            owner={serverName(data)}
           />
         )}
       </>
     )
   }
-  if (_tag === "deadLetters") return <DeadLetterButtons data={data} />
+  if (_tag === "deadLetters") return <AllDeadLettersButtons data={data} />
   if (_tag === "noHost") return <a class="button plain small" href={routeUrl("processes")}>Show the processes</a>
   if (_tag !== "longLock" && _tag !== "abandonedLock") return null
   return (
@@ -124,10 +125,10 @@ export const UnlockButton = (
   <MutationButton
     large={!isRepair}
     verb="Unlock"
-    question="Unlock this server?"
-    body={{ operation: "servers.unlock", ...addressOf(data) }}
+    question={`Unlock ${serverName(data)}?`}
+    body={{ operation: "servers.unlock", ...addressOf(data), token: data.server.lock?.token }}
   >
-    The lock of <ServerName data={data} />{" "}
+    The lock that <code>{data.server.lock?.tag}</code> holds on <ServerName data={data} />{" "}
     will be broken. The locked message will be requeued with a failed attempt, so its side effects can happen again. A
     priority or info message will be dropped. If the locked handler is still running, it will be interrupted and cannot
     commit.

@@ -3,17 +3,16 @@ import { useRef } from "preact/hooks"
 import type { ServerPage } from "../../../queries/server.ts"
 import { queryPath, usePolled } from "../../api.ts"
 import { Age, Badge, Countdown, Fact, Facts, Loading, Page, StaleWarning } from "../../components.tsx"
-import { bytes, exact, plural } from "../../format.ts"
+import { bytes, exact } from "../../format.ts"
 import { ProcessLink } from "../../links.tsx"
-import { MutationButton } from "../../mutationButton.tsx"
 import { routeUrl, type ViewProps } from "../../route.ts"
 import { Health } from "../serverTable.tsx"
 import { StartedExecutions } from "../workflows.tsx"
 import { CastButton } from "./cast.tsx"
+import { KillButton } from "./kill.tsx"
 import { DurableActions, Events, History, Timers } from "./lists.tsx"
 import { DeadLetters, Queue } from "./messages.tsx"
 import { Problems, UnlockButton } from "./problems.tsx"
-import { addressOf, ServerName } from "./shared.tsx"
 import { State } from "./state.tsx"
 
 const NO_MANIFEST_HINT =
@@ -61,7 +60,7 @@ export const Server = ({ route: { params } }: ViewProps) => {
       <Queue data={data} params={params} />
       <DeadLetters data={data} params={params} />
       <Timers data={data} params={params} />
-      <Events data={data} />
+      <Events data={data} params={params} />
       <DurableActions data={data} params={params} />
       <StartedExecutions params={params} />
     </Page>
@@ -72,17 +71,7 @@ const Actions = ({ data }: { readonly data: ServerPage }) => (
   <>
     <CastButton data={data} />
     {data.server.lock === undefined ? null : <UnlockButton data={data} />}
-    <MutationButton
-      large
-      tone="danger"
-      verb="Kill and delete"
-      question="Kill this server and delete its data?"
-      body={{ operation: "servers.kill", ...addressOf(data) }}
-    >
-      <ServerName data={data} /> will be permanently deleted, with its state,{" "}
-      {plural(data.server.queueLength, "queued message")}, {plural(data.server.deadLetters, "dead letter")} and{" "}
-      {plural(data.server.timers, "timer")}. Waiting calls will fail with an error that says that the server was killed.
-    </MutationButton>
+    <KillButton data={data} />
   </>
 )
 

@@ -13,9 +13,9 @@ export interface SectionProps {
 
 export const addressOf = ({ server: { definition, tuid } }: ServerPage) => ({ definition, tuid: tuid.text })
 
-export const ServerName = ({ data: { server } }: { readonly data: ServerPage }) => (
-  <code>{server.definition} {server.tuid.text}</code>
-)
+export const serverName = ({ server }: ServerPage): string => `${server.definition} ${server.tuid.text}`
+
+export const ServerName = ({ data }: { readonly data: ServerPage }) => <code>{serverName(data)}</code>
 
 /** The card of one of the server's paginated lists. `children` is shown if the page has rows. */
 export const ListCard = (
