@@ -11,7 +11,7 @@ import * as SharedDirectory from "../internal/backend/shared/directory.ts"
 import {
   checkOrWriteFormatMarker,
   hasFormatMarker,
-  requireMarker,
+  requireFormatMarker,
   requireNoFormatFence
 } from "../internal/backend/shared/formatMarker.ts"
 import { LocalNotifier } from "../internal/backend/shared/localNotifier.ts"
@@ -88,7 +88,7 @@ const makeDirectory = (begin: Service["begin"]): Directory => {
 export const make = (options: Options): Service =>
   Backend.of({
     ...options,
-    begin: Effect.map(options.begin, requireMarker),
+    begin: Effect.map(options.begin, requireFormatMarker),
     processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
     directory: makeDirectory(Effect.map(options.begin, requireNoFormatFence)),
     notifier: new LocalNotifier(),

@@ -52,7 +52,7 @@ export const ServerCount = Table.make(DefinitionSpace, "count", {
 export const ReadyMarkers = Table.make(DefinitionSpace, "ready", {
   key: [Key.integer("shard"), Key.tuid],
   value: Value.bytes,
-  about: "The ready index. A marker holds the id of the transaction attempt that wrote it.",
+  about: "The ready index. A ready marker holds the id of the transaction attempt that wrote it.",
   isHot: true
 })
 

@@ -145,10 +145,10 @@ race("a closing layer keeps its record for a commit marker that is created meanw
   const hasKeys = Effect.delay(backgroundStep((tx) => Process.has(tx, [instance])), 100)
   const deletion = yield* Effect.andThen(run(renew), hold(clearing()))
   yield* Effect.andThen(Effect.forkChild(stop), deletion.reached)
-  processRecord.onMarkerAcquired()
+  processRecord.onCommitMarkerAcquired()
   yield* Effect.andThen(renew, deletion.release)
   assert.isTrue(yield* hasKeys)
-  processRecord.onMarkerReleased()
+  processRecord.onCommitMarkerReleased()
   assert.isFalse(yield* hasKeys)
 })
 
@@ -238,10 +238,10 @@ race("sweeps continue after a clock was set back, and beside an id that is too l
 race("a closed layer keeps the keys of a commit in flight when another commit ends, but lets them expire", function*() {
   const { processRecord, instance, run, stop } = yield* otherProcess
   yield* run(startWorker("mail"))
-  processRecord.onMarkerAcquired()
-  processRecord.onMarkerAcquired()
+  processRecord.onCommitMarkerAcquired()
+  processRecord.onCommitMarkerAcquired()
   yield* Effect.andThen(stop, age("no record", instance))
-  processRecord.onMarkerReleased()
+  processRecord.onCommitMarkerReleased()
   assert.isTrue(yield* Effect.delay(hasKey(instance), 100))
   assert.notProperty(yield* backgroundStep((tx) => Records.in(tx.prefix, [instance]).get(tx, [])), "heartbeat")
 })

@@ -79,7 +79,7 @@ inline handle() { assert(state == seenState); state++ }
 #define APPENDED(i, entry) (entry == EMPTY_ENTRY -> hosts[i].unread : hosts[i].unread & EMPTY_ENTRY) | entry
 inline append(entry) { hosts[0].unread = (hosts[0].life == OPEN -> APPENDED(0, entry) : 0); hosts[1].unread = APPENDED(1, entry) }
 
-/* The start of a transaction: `store/transaction/retries/commitMarkers.ts` (withMarker, #deleteInDoubt). */
+/* The start of a transaction: `store/transaction/retries/commitMarkers.ts` (withCommitMarker, #deleteInDoubt). */
 #ifdef WITHOUT_LATE_COMMIT_BLOCK
 #define BEGIN skip
 #else

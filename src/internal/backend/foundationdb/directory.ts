@@ -3,9 +3,9 @@
  * which maps a path to a short key prefix. This file uses the npm package's implementation of it, so that other
  * bindings can open the same directories.
  *
- * That implementation knows nothing of this library's stored format. So each tenant also gets a _marker_, a row with
- * its format version. Before a later library migrates a directory, it sets a _format fence_ by changing that version.
- * The operations here check the markers, or an old process could create or remove a tenant in the middle of a
+ * That implementation knows nothing of this library's stored format. So each tenant also gets a _format marker_, a row
+ * with its format version. Before a later library migrates a directory, it sets a _format fence_ by changing that
+ * version. The operations here check the markers, or an old process could create or remove a tenant in the middle of a
  * migration.
  *
  * 1. Opening is idempotent, so a commit with an unknown result is retried. A retried removal finds no directory if the
@@ -29,11 +29,17 @@ import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { isError } from "../../base/platform/realms.ts"
 import { RESERVED_PREFIX, toPrefix } from "../shared/directory.ts"
 import { backendError } from "../shared/errors.ts"
-import { checkFirstRow, checkFormatFence, makeMarker, markerOf, REMOVED_TENANT } from "../shared/formatMarker.ts"
+import {
+  checkFirstRow,
+  checkFormatFence,
+  formatMarkerOf,
+  makeFormatMarker,
+  REMOVED_TENANT
+} from "../shared/formatMarker.ts"
 import { retryIdempotent } from "../shared/retries.ts"
 import { isFdbError, toBackendError } from "./errors.ts"
 import { allAfterSettled, type FdbDirectory, type FdbTransaction } from "./fdbModule.ts"
-import { changeMetadataVersion } from "./markerCache.ts"
+import { changeMetadataVersion } from "./formatMarkerCache.ts"
 import type { FoundationDbSession } from "./session.ts"
 
 type Path = ReadonlyArray<string>
@@ -61,7 +67,7 @@ interface DirectoryAttempt {
   readonly run: <A>(operation: () => Promise<A>) => Effect.Effect<A, BackendError>
 }
 
-/** Rejects if the marker under `prefix` has another format version, and conflicts with a later change of it. */
+/** Rejects if the format marker under `prefix` has another format version, and conflicts with a later change of it. */
 const requireNoFormatFence = (
   transaction: FdbTransaction,
   subject: string,
@@ -69,8 +75,8 @@ const requireNoFormatFence = (
 ): Promise<void> => {
   if (prefix === undefined) return Promise.resolve()
   transaction.addReadConflictRange(prefix, keyAfter(prefix))
-  return transaction.snapshot().get(prefix).then((marker) => {
-    const mismatch = checkFormatFence(subject, marker)
+  return transaction.snapshot().get(prefix).then((formatMarker) => {
+    const mismatch = checkFormatFence(subject, formatMarker)
     if (mismatch !== undefined) throw mismatch
   })
 }
@@ -122,34 +128,36 @@ const createDirectories = Effect.fnUntraced(function*({ fdb, run, transaction }:
 })
 
 /**
- * Returns the marker of a directory in this format. An empty directory gets one, unless an enclosing one has a format
- * fence.
+ * Returns the format marker of a directory in this format. An empty directory gets one, unless an enclosing one has a
+ * format fence.
  */
-const checkOrWriteMarker = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: Path, prefix: Uint8Array) {
-  const { fdb, run, transaction } = attempt
-  // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
-  const end = Ranges.endOfRawPrefix(prefix)
-  const { results: [first] } = yield* run(() => {
-    transaction.addReadConflictRange(prefix, end)
-    const from = fdb.keySelector.firstGreaterOrEqual
-    return transaction.snapshot().getRangeNative(from(prefix), from(end), 1, 0, fdb.StreamingMode.WantAll, 1, false)
-  })
-  if (first !== undefined) {
-    const [key, value] = first
-    const mismatch = checkFirstRow(path, prefix, { key, value })
-    return mismatch === undefined ? value : yield* mismatch
+const checkOrWriteFormatMarker = Effect.fnUntraced(
+  function*(attempt: DirectoryAttempt, path: Path, prefix: Uint8Array) {
+    const { fdb, run, transaction } = attempt
+    // oxlint-disable-next-line no-restricted-properties -- A tenant's prefix is raw bytes, not a packed name.
+    const end = Ranges.endOfRawPrefix(prefix)
+    const { results: [first] } = yield* run(() => {
+      transaction.addReadConflictRange(prefix, end)
+      const from = fdb.keySelector.firstGreaterOrEqual
+      return transaction.snapshot().getRangeNative(from(prefix), from(end), 1, 0, fdb.StreamingMode.WantAll, 1, false)
+    })
+    if (first !== undefined) {
+      const [key, value] = first
+      const mismatch = checkFirstRow(path, prefix, { key, value })
+      return mismatch === undefined ? value : yield* mismatch
+    }
+    for (let length = 1; length < path.length; length++) {
+      const enclosing = path.slice(0, length)
+      const directory = yield* createOrOpen(attempt, enclosing)
+      yield* run(() =>
+        requireNoFormatFence(transaction, `The directory ${JSON.stringify(enclosing)}`, prefixOf(directory))
+      )
+    }
+    const formatMarker = makeFormatMarker()
+    transaction.set(prefix, formatMarker)
+    return formatMarker
   }
-  for (let length = 1; length < path.length; length++) {
-    const enclosing = path.slice(0, length)
-    const directory = yield* createOrOpen(attempt, enclosing)
-    yield* run(() =>
-      requireNoFormatFence(transaction, `The directory ${JSON.stringify(enclosing)}`, prefixOf(directory))
-    )
-  }
-  const marker = makeMarker()
-  transaction.set(prefix, marker)
-  return marker
-})
+)
 
 /**
  * `expected` is the prefix that a running `Tenant.layer` has. If it is given, a missing directory is not created (3),
@@ -165,31 +173,31 @@ const openTenant = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: 
     try: () => new Uint8Array(directory.getSubspace().prefix),
     catch: (cause) => toBackendError(toDirectoryError(path, cause), "read")
   })
-  return { prefix, marker: yield* checkOrWriteMarker(attempt, path, prefix) }
+  return { prefix, formatMarker: yield* checkOrWriteFormatMarker(attempt, path, prefix) }
 })
 
-/** Returns `undefined` unless the path is a tenant. A directory that only encloses others has no marker. */
+/** Returns `undefined` unless the path is a tenant. A directory that only encloses others has no format marker. */
 const findTenant = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: Path) {
   const prefix = (yield* exists(attempt, path)) ? prefixOf(yield* createOrOpen(attempt, path)) : undefined
-  const marker = prefix && (yield* attempt.run(() => attempt.transaction.snapshot().get(prefix)))
-  if (prefix === undefined || marker === undefined) return undefined
-  const mismatch = checkFirstRow(path, prefix, { key: prefix, value: marker })
-  return mismatch === undefined ? { prefix: new Uint8Array(prefix), marker } : yield* mismatch
+  const formatMarker = prefix && (yield* attempt.run(() => attempt.transaction.snapshot().get(prefix)))
+  if (prefix === undefined || formatMarker === undefined) return undefined
+  const mismatch = checkFirstRow(path, prefix, { key: prefix, value: formatMarker })
+  return mismatch === undefined ? { prefix: new Uint8Array(prefix), formatMarker } : yield* mismatch
 })
 
 /** Prepares the session for the transactions of a tenant, and returns its prefix. */
 const prepareSessionFor = Effect.fnUntraced(function*(
   session: FoundationDbSession,
   path: Path,
-  { marker, prefix }: { readonly marker: Uint8Array; readonly prefix: Uint8Array }
+  { formatMarker, prefix }: { readonly formatMarker: Uint8Array; readonly prefix: Uint8Array }
 ) {
   // At a cached read version from before its creation, the tenant would seem to have been removed.
   session.readVersionCache.advance(yield* retryIdempotent(session.readOnce((snapshot) => snapshot.getReadVersion())))
   // A directory that other software has created has a prefix of another form, which the session cannot derive from a
   // key.
-  const isOwnPrefix = markerOf(keyAfter(prefix))?.length === prefix.length
+  const isOwnPrefix = formatMarkerOf(keyAfter(prefix))?.length === prefix.length
   if (!isOwnPrefix) session.foreignPrefixes.add(Bytes.toLatin1(prefix))
-  session.restoreDetector.track(path, prefix, marker)
+  session.restoreDetector.track(path, prefix, formatMarker)
   return prefix
 })
 

@@ -30,11 +30,13 @@ const CHECK_INTERVAL_MILLIS = 1_000
 /** Time in milliseconds for which a successful check counts as recent. */
 const CHECK_TTL_MILLIS = 3 * CHECK_INTERVAL_MILLIS
 
-/** Maximum number of markers that one check reads. Further directories are checked in rotation. */
-const MARKERS_PER_CHECK = 16
+/** Maximum number of format markers that one check reads. Further directories are checked in rotation. */
+const FORMAT_MARKERS_PER_CHECK = 16
 
-/** Maximum number of markers in the rotation. A sample is enough, because a restore affects the whole cluster. */
-const MAX_MARKERS = 4_096
+/**
+ * Maximum number of format markers in the rotation. A sample is enough, because a restore affects the whole cluster.
+ */
+const MAX_FORMAT_MARKERS = 4_096
 
 /** Reads the cluster's version and the values of some keys. */
 export type ClusterReader = (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<
@@ -42,7 +44,7 @@ export type ClusterReader = (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<
   BackendError
 >
 
-interface Marker {
+interface FormatMarker {
   readonly path: ReadonlyArray<string>
   readonly value: Uint8Array
 }
@@ -65,7 +67,7 @@ export class RestoreDetector {
   refusal: BackendError | undefined
   readonly #read: ClusterReader
   /** The format markers of the open directories by their latin1 keys, in the order in which they will be checked. */
-  readonly #markers = new Map<string, Marker>()
+  readonly #formatMarkers = new Map<string, FormatMarker>()
   #timer: NodeJS.Timeout | undefined
   #check: Promise<BackendError | undefined> | undefined
   /** The time of the last successful check. It is `Infinity` until a directory is opened, so no check is due. */
@@ -80,9 +82,11 @@ export class RestoreDetector {
   /** Includes a directory's format marker, which was just read or written, in the checks. */
   track(path: ReadonlyArray<string>, key: Uint8Array, value: Uint8Array): void {
     if (this.#isStopped) return
-    const previous = this.#markers.get(Bytes.toLatin1(key))
-    this.#markers.set(Bytes.toLatin1(key), { path, value })
-    if (this.#markers.size > MAX_MARKERS) this.#markers.delete(this.#markers.keys().next().value!)
+    const previous = this.#formatMarkers.get(Bytes.toLatin1(key))
+    this.#formatMarkers.set(Bytes.toLatin1(key), { path, value })
+    if (this.#formatMarkers.size > MAX_FORMAT_MARKERS) {
+      this.#formatMarkers.delete(this.#formatMarkers.keys().next().value!)
+    }
     if (previous !== undefined && !sameValue(previous.value, value)) this.timeline.advance()
     if (this.#timer !== undefined) return
     this.#checkedAtMillis = performance.now()
@@ -93,8 +97,8 @@ export class RestoreDetector {
 
   /** Stops checking a directory and its descendants, because this backend layer is about to remove them. */
   forget(path: ReadonlyArray<string>): void {
-    for (const [key, marker] of this.#markers) {
-      if (path.every((name, index) => marker.path[index] === name)) this.#markers.delete(key)
+    for (const [key, formatMarker] of this.#formatMarkers) {
+      if (path.every((name, index) => formatMarker.path[index] === name)) this.#formatMarkers.delete(key)
     }
   }
 
@@ -134,9 +138,9 @@ export class RestoreDetector {
   }
 
   #runCheck(): Effect.Effect<BackendError | undefined> {
-    const markers = Array.from(this.#markers).slice(0, MARKERS_PER_CHECK)
+    const formatMarkers = Array.from(this.#formatMarkers).slice(0, FORMAT_MARKERS_PER_CHECK)
     const highestBefore = this.highestVersion
-    return Effect.match(this.#read(markers.map(([key]) => Bytes.fromLatin1(key))), {
+    return Effect.match(this.#read(formatMarkers.map(([key]) => Bytes.fromLatin1(key))), {
       onFailure: (error) => {
         if (error.reason.code === DATABASE_LOCKED) this.#wasLocked = true
         return error
@@ -144,11 +148,11 @@ export class RestoreDetector {
       onSuccess: ({ values, version }) => {
         let hasChanged = this.#wasLocked
         this.#wasLocked = false
-        markers.forEach(([key, marker], index) => {
-          if (this.#markers.get(key) !== marker) return
-          // An unchanged marker moves to the end of the rotation.
-          this.#markers.delete(key)
-          if (sameValue(values[index], marker.value)) this.#markers.set(key, marker)
+        formatMarkers.forEach(([key, formatMarker], index) => {
+          if (this.#formatMarkers.get(key) !== formatMarker) return
+          // An unchanged format marker moves to the end of the rotation.
+          this.#formatMarkers.delete(key)
+          if (sameValue(values[index], formatMarker.value)) this.#formatMarkers.set(key, formatMarker)
           else hasChanged = true
         })
         this.#checkedAtMillis = performance.now()

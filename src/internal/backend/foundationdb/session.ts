@@ -21,10 +21,10 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import { closedError } from "../shared/errors.ts"
-import { markerOf } from "../shared/formatMarker.ts"
+import { formatMarkerOf } from "../shared/formatMarker.ts"
 import { type FdbOperationKind, toBackendError } from "./errors.ts"
 import { allAfterSettled, type FdbDatabase, type FdbModule, type FdbTransaction, type FdbWatch } from "./fdbModule.ts"
-import { MarkerCache } from "./markerCache.ts"
+import { FormatMarkerCache } from "./formatMarkerCache.ts"
 import { ReadVersionCache } from "./readVersionCache.ts"
 import { type ClusterReader, RestoreDetector } from "./restoreDetector.ts"
 
@@ -70,8 +70,10 @@ export const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffe
 export class FoundationDbSession {
   readonly fdb: FdbModule
   readonly readVersionCache = new ReadVersionCache()
-  /** Caches the checks of the tenants' _markers_: the keys that show that a tenant exists, and in which format. */
-  readonly markerCache = new MarkerCache()
+  /**
+   * Caches the checks of the tenants' _format markers_: the keys that show that a tenant exists, and in which format.
+   */
+  readonly formatMarkerCache = new FormatMarkerCache()
   readonly restoreDetector = new RestoreDetector((keys) => this.#readCluster(keys))
   /** The prefixes of the opened directories that other software has created, as latin1 strings. */
   readonly foreignPrefixes = new Set<string>()
@@ -90,7 +92,7 @@ export class FoundationDbSession {
     this.#database = database
     this.restoreDetector.timeline.listen(() => {
       this.readVersionCache.invalidate()
-      this.markerCache.invalidate()
+      this.formatMarkerCache.invalidate()
       for (const { fire } of this.#cancelWatches()) fire()
     })
   }
@@ -101,13 +103,13 @@ export class FoundationDbSession {
   }
 
   /** Returns the prefix of the tenant that a key belongs to. It is also the key of that tenant's format version. */
-  markerOf(key: Uint8Array | undefined): Uint8Array | undefined {
-    if (key === undefined || this.foreignPrefixes.size === 0) return markerOf(key)
+  formatMarkerOf(key: Uint8Array | undefined): Uint8Array | undefined {
+    if (key === undefined || this.foreignPrefixes.size === 0) return formatMarkerOf(key)
     const maxLength = Math.min(key.length - 1, KEY_PREFIX_ALLOWANCE_BYTES)
     for (let length = 1; length <= maxLength; length++) {
       if (this.foreignPrefixes.has(Bytes.prefixToLatin1(key, length))) return key.subarray(0, length)
     }
-    return markerOf(key)
+    return formatMarkerOf(key)
   }
 
   #createTransaction(refusal?: BackendError): Effect.Effect<FdbTransaction, BackendError> {

@@ -29,8 +29,8 @@
  * 8. A transaction belongs to the epoch in which it began. Each detected restore starts a new epoch
  *    (`restoreDetector.ts`). If the commit is acknowledged in a later one, the result is unknown.
  * 9. A transaction cannot commit, even if it is read-only, unless its tenant has the marker of this format. The marker
- *    is checked together with the first read (`markerCache.ts`), and a commit has a read conflict on it. So no commit
- *    follows the tenant's removal, or the start of a migration, which changes the marker first.
+ *    is checked together with the first read (`formatMarkerCache.ts`), and a commit has a read conflict on it. So no
+ *    commit follows the tenant's removal, or the start of a migration, which changes the marker first.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -146,11 +146,11 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #speculativeReads: Map<string, SpeculativeRead> | undefined
   /** The validation of the speculative reads, once it has started. */
   #validation: Promise<unknown> | undefined
-  #markerCheck: Promise<unknown> | undefined
-  #isMarkerChecked = false
+  #formatMarkerCheck: Promise<unknown> | undefined
+  #isFormatMarkerChecked = false
   #isUrgent = false
-  /** Why the marker forbids a commit, if it does. */
-  #markerError: BackendError | undefined
+  /** Why the format marker forbids a commit, if it does. */
+  #formatMarkerError: BackendError | undefined
   readonly #elapsedMillis = () => this.#startedMillis === undefined ? 0 : performance.now() - this.#startedMillis
 
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
@@ -181,7 +181,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    this.#formatMarkerKey ??= this.#session.markerOf(key)
+    this.#formatMarkerKey ??= this.#session.formatMarkerOf(key)
     const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
     if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
     return Effect.map(this.#read(() => this.#loan.snapshot.get(key)), (value) => value && toUint8Array(value))
@@ -192,21 +192,21 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     end: Uint8Array,
     options: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    this.#formatMarkerKey ??= this.#session.markerOf(begin)
+    this.#formatMarkerKey ??= this.#session.formatMarkerOf(begin)
     if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
     return this.#readRange(begin, end, options.limit, options.reverse ? "reverse" : "forward", 1, [])
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    this.#formatMarkerKey ??= this.#session.markerOf(firstKeyOf(request))
+    this.#formatMarkerKey ??= this.#session.formatMarkerOf(firstKeyOf(request))
     return Effect.flatMap(Effect.suspend(() => this.#failIfRestored(request.mutations.length > 0)), (hasWrites) => {
       const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
       const commit = () => {
-        if (this.#markerError !== undefined) return Effect.fail(this.#markerError)
+        if (this.#formatMarkerError !== undefined) return Effect.fail(this.#formatMarkerError)
         return hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
       }
-      const needsMarkerCheck = this.#formatMarkerKey !== undefined && !this.#isMarkerChecked
-      if (!needsMarkerCheck && this.#speculativeReads === undefined) return commit()
+      const needsFormatMarkerCheck = this.#formatMarkerKey !== undefined && !this.#isFormatMarkerChecked
+      if (!needsFormatMarkerCheck && this.#speculativeReads === undefined) return commit()
       // A read of nothing runs the checks that accompany every read.
       return Effect.flatMap(this.#read(() => Promise.resolve()), commit)
     })
@@ -229,21 +229,25 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     return Effect.suspend(() => {
       this.#startedMillis ??= performance.now()
       const validateAndRead = () => {
-        if (this.#formatMarkerKey !== undefined) this.#markerCheck ??= this.#checkMarker(this.#formatMarkerKey)
+        if (this.#formatMarkerKey !== undefined) {
+          this.#formatMarkerCheck ??= this.#checkFormatMarker(this.#formatMarkerKey)
+        }
         this.#validation ??= allAfterSettled(
           Array.from(this.#speculativeReads?.values() ?? [], (read) => this.#validate(read))
         )
         const result = Promise.resolve().then(operation)
-        return allAfterSettled<unknown>([this.#markerCheck, this.#validation, result]).then(([, , value]) => value as A)
+        return allAfterSettled<unknown>([this.#formatMarkerCheck, this.#validation, result]).then(([, , value]) =>
+          value as A
+        )
       }
       return this.#loan.run(validateAndRead, "read", this.#elapsedMillis)
     })
   }
 
-  #checkMarker(marker: Uint8Array): Promise<void> {
-    return this.#session.markerCache.check(this.#loan.snapshot, marker).then((refusal) => {
-      this.#isMarkerChecked = true
-      this.#markerError = refusal
+  #checkFormatMarker(formatMarker: Uint8Array): Promise<void> {
+    return this.#session.formatMarkerCache.check(this.#loan.snapshot, formatMarker).then((refusal) => {
+      this.#isFormatMarkerChecked = true
+      this.#formatMarkerError = refusal
     })
   }
 

@@ -3,9 +3,9 @@
  * Such a commit would leave orphaned rows, or rows in the old format. This is for stores that have no store-wide format
  * version, such as a FoundationDB cluster that other applications share.
  *
- * Each _directory_ (the key prefix of a tenant) therefore has a _marker_, a row with its format version, and every
- * commit conflicts with a change of that row. The marker's key is the prefix itself. No tuple encodes to that key, and
- * it is removed with the directory.
+ * Each _directory_ (the key prefix of a tenant) therefore has a _format marker_, a row with its format version, and
+ * every commit conflicts with a change of that row. The marker's key is the prefix itself. No tuple encodes to that
+ * key, and it is removed with the directory.
  *
  * Before a later library migrates a directory, it writes another version into the marker. That version is a _format
  * fence_, which shuts this library out.
@@ -29,11 +29,11 @@ import { removedError } from "./errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "./format.ts"
 
 /** Returns the key of the marker that shows that a key's directory exists. The marker itself needs no such check. */
-export const markerOf = (key: Uint8Array | undefined): Uint8Array | undefined =>
+export const formatMarkerOf = (key: Uint8Array | undefined): Uint8Array | undefined =>
   key?.[0] === PREFIX_TYPE_CODE && key.length > PREFIX_BYTES ? key.subarray(0, PREFIX_BYTES) : undefined
 
 /** A random id follows the version, so that a marker that was cleared and written again differs from the old one. */
-export const makeMarker = (): Uint8Array =>
+export const makeFormatMarker = (): Uint8Array =>
   Tuple.pack([FORMAT_VERSION, globalThis.crypto.getRandomValues(new Uint8Array(8))])
 
 const checkFormat = (store: string, marker: Uint8Array | undefined): BackendError | undefined => {
@@ -42,7 +42,7 @@ const checkFormat = (store: string, marker: Uint8Array | undefined): BackendErro
 }
 
 /** Returns the error for a commit in a directory with this marker, unless the directory exists in this format. */
-export const checkMarker = (marker: Uint8Array | undefined): BackendError | undefined =>
+export const checkFormatMarker = (marker: Uint8Array | undefined): BackendError | undefined =>
   marker === undefined ? removedError() : checkFormat("The tenant", marker)
 
 /** Returns the error for opening a directory with this first row, unless that row is a marker of this format. */
@@ -93,24 +93,24 @@ export const requireNoFormatFence = (driver: DriverTransaction): DriverTransacti
  * Wraps the transactions of tenants. A commit fails unless its directory exists in this format, and conflicts with a
  * change of the marker. The first key that the transaction uses shows which directory that is.
  */
-export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
-  let markerKey: Uint8Array | undefined
+export const requireFormatMarker = (driver: DriverTransaction): DriverTransaction => {
+  let formatMarkerKey: Uint8Array | undefined
   const commit: DriverTransaction["commit"] = (request, onPreCommit) => {
-    const key = markerKey ?? markerOf(firstKeyOf(request))
+    const key = formatMarkerKey ?? formatMarkerOf(firstKeyOf(request))
     if (key === undefined) return driver.commit(request, onPreCommit)
     const { isAwaited, mayHaveSubscribers, mutations, watches, writeConflicts } = request
     const readConflicts = [...request.readConflicts, singleKeyRange(key)]
     const checked = { isAwaited, mayHaveSubscribers, mutations, readConflicts, watches, writeConflicts }
-    return Effect.flatMap(driver.get(key), (value) => checkMarker(value) ?? driver.commit(checked, onPreCommit))
+    return Effect.flatMap(driver.get(key), (value) => checkFormatMarker(value) ?? driver.commit(checked, onPreCommit))
   }
   return {
     readVersion: Effect.suspend(() => driver.readVersion),
     get: (key) => {
-      markerKey ??= markerOf(key)
+      formatMarkerKey ??= formatMarkerOf(key)
       return driver.get(key)
     },
     getRange: (begin, end, options) => {
-      markerKey ??= markerOf(begin)
+      formatMarkerKey ??= formatMarkerOf(begin)
       return driver.getRange(begin, end, options)
     },
     commit,
@@ -150,7 +150,7 @@ export const checkOrWriteFormatMarker = (
       if (first === undefined) {
         return {
           value: undefined,
-          mutations: [{ op: "set" as const, key: prefix, value: makeMarker() }],
+          mutations: [{ op: "set" as const, key: prefix, value: makeFormatMarker() }],
           reads: [range]
         }
       }

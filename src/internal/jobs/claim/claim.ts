@@ -4,8 +4,8 @@
  * tells the caller what to wait for before it tries again.
  *
  * Each concurrency key has its own queue, and there can be too many to read. A claim therefore reads only the queues
- * that have a _marker_, a row that says that they may have a due job. A key whose jobs are delayed, or that is at a
- * limit, loses its marker, and a later claim restores the marker when the time has come (`storage/readyKeys.ts`).
+ * that have a _ready marker_, a row that says that they may have a due job. A key whose jobs are delayed, or that is at
+ * a limit, loses its marker, and a later claim restores the marker when the time has come (`storage/readyKeys.ts`).
  *
  * Owner: the calling fiber owns its transaction and its reservations, and clears the reservations on every exit path.
  *
@@ -17,9 +17,9 @@
  *    wait also ends when the wall clock reaches the next due time, even if the clock is adjusted. At `maxRunning`, the
  *    caller waits for `changedWatch` instead, which changes whenever a job stops running, even in a process that does
  *    not know the limit.
- * 3. One claim restores a limited number of markers. If more are due (`hasDueMarkers`), further claims restore them
- *    even while the worker has no room for a job. Otherwise, a key's delayed job would go unseen until enough jobs of
- *    other keys had ended to trigger those claims.
+ * 3. One claim restores a limited number of markers. If more are due (`hasDueReadyMarkers`), further claims restore
+ *    them even while the worker has no room for a job. Otherwise, a key's delayed job would go unseen until enough jobs
+ *    of other keys had ended to trigger those claims.
  */
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
@@ -77,17 +77,17 @@ const needsClaimedCount = ({ claims }: JobTypeRuntime, request: ClaimRequest): b
 
 /**
  * Returns the ranges that a claim reads first: the jobs without a concurrency key (those added without a delay, and the
- * scheduled ones), the first markers, and the markers after `recentPositions`, where the previous claim stopped.
+ * scheduled ones), the first ready markers, and the markers after `recentPositions`, where the previous claim stopped.
  */
 const firstQueueReads = (runtime: JobTypeRuntime, limit: number): ReadonlyArray<RangeRead> => {
   const { claims: { recentPositions }, keys } = runtime
   const [immediate, scheduled] = firstReads(keys, undefined, firstPageRows(runtime, limit))
-  const markers = ReadyKeys.firstRowsRead(keys, 2 * VISITS)
-  // The markers directly precede the immediate jobs, so a type without concurrency keys learns that it has none without
-  // a further read.
-  if (recentPositions.length === 0) return [{ ...immediate!, begin: markers.begin }, scheduled!]
-  const afterPosition = (position: Uint8Array) => ({ ...markers, begin: keyAfter(position), limit: VISITS + 1 })
-  return [immediate!, scheduled!, markers, ...recentPositions.map(afterPosition)]
+  const readyMarkers = ReadyKeys.firstRowsRead(keys, 2 * VISITS)
+  // The ready markers directly precede the immediate jobs, so a type without concurrency keys learns that it has none
+  // without a further read.
+  if (recentPositions.length === 0) return [{ ...immediate!, begin: readyMarkers.begin }, scheduled!]
+  const afterPosition = (position: Uint8Array) => ({ ...readyMarkers, begin: keyAfter(position), limit: VISITS + 1 })
+  return [immediate!, scheduled!, readyMarkers, ...recentPositions.map(afterPosition)]
 }
 
 /**
@@ -123,7 +123,7 @@ const readTypeLimits = (
   ])
 
 /**
- * Restores the markers whose time has come, and returns the time at which the next one does.
+ * Restores the ready markers whose time has come, and returns the time at which the next one does.
  *
  * A key at a limit has a _hold_, which keeps its markers away. A hold is _foreign_ if a version of the application with
  * other limits has made it. Ending such a hold wakes the workers of both versions. If this claim then neither starts
@@ -132,15 +132,25 @@ const readTypeLimits = (
  * So a claim without room for a job ends no foreign hold. Other obstacles, such as undecodable data, show only in the
  * scan. A process that has ended foreign holds therefore waits before it ends more, unless it has started a job since.
  */
-const restoreMarkers = (jobScope: JobScope, { claims }: JobTypeRuntime, request: ClaimRequest, hasRoom: boolean) => {
+const restoreReadyMarkers = (
+  jobScope: JobScope,
+  { claims }: JobTypeRuntime,
+  request: ClaimRequest,
+  hasRoom: boolean
+) => {
   const { onCommit, timeMillis } = jobScope.tx
   // A clock that has been set back must not lengthen the wait.
   const endedMillis = claims.foreignHoldsEndedMillis <= timeMillis ? claims.foreignHoldsEndedMillis : -Infinity
   const mayEndForeignAtMillis = hasRoom ? endedMillis + ReadyKeys.FOREIGN_HOLDS_DELAY_MILLIS : Infinity
   return Effect.map(
-    ReadyKeys.restoreDueMarkers(jobScope, request.maxScheduledTime ?? -Infinity, request.limit, mayEndForeignAtMillis),
+    ReadyKeys.restoreDueReadyMarkers(
+      jobScope,
+      request.maxScheduledTime ?? -Infinity,
+      request.limit,
+      mayEndForeignAtMillis
+    ),
     ({ hasEndedForeign, nextMillis }) => {
-      claims.hasDueMarkers = nextMillis <= timeMillis
+      claims.hasDueReadyMarkers = nextMillis <= timeMillis
       if (hasEndedForeign) onCommit.push(() => claims.foreignHoldsEndedMillis = timeMillis)
       return nextMillis
     }
@@ -191,20 +201,20 @@ export const claimJobs = Effect.fnUntraced(function*(
   // Under a limit, no jobs are claimed ahead of a free handler, because they would count towards it without running.
   const wanted = request.limit - (mayBeLimited ? request.prefetched ?? 0 : 0)
   if (isPaused) return noJobs
-  const { hasDueMarkers } = claims
-  if (wanted <= 0 && !hasDueMarkers) return { ...noJobs, hasMore: request.limit > 0 }
+  const { hasDueReadyMarkers } = claims
+  if (wanted <= 0 && !hasDueReadyMarkers) return { ...noJobs, hasMore: request.limit > 0 }
   const [running, observedChange, recentStarts] = yield* readTypeLimits(jobScope, runtime, settings)
-  if (hasDueMarkers && (wanted <= 0 || running >= maxRunning)) {
-    return yield* Effect.as(restoreMarkers(jobScope, runtime, request, false), { ...noJobs, hasMore: true })
+  if (hasDueReadyMarkers && (wanted <= 0 || running >= maxRunning)) {
+    return yield* Effect.as(restoreReadyMarkers(jobScope, runtime, request, false), { ...noJobs, hasMore: true })
   }
   if (running >= maxRunning) return { ...noJobs, watch: runtime.changedWatch, observed: observedChange! }
   // Two concurrent claims could otherwise both take the last free place.
   if (maxRunning < Infinity) tx.addReadConflict(singleKeyRange(keys.transition("pending", "running")))
 
   const hasKeys = yield* ReadyKeys.hasKeys(jobScope)
-  const [nextMarkerAt] = yield* allReads([
-    hasKeys || hasDueMarkers
-      ? restoreMarkers(jobScope, runtime, request, recentStarts?.room !== 0)
+  const [nextReadyMarkerAt] = yield* allReads([
+    hasKeys || hasDueReadyMarkers
+      ? restoreReadyMarkers(jobScope, runtime, request, recentStarts?.room !== 0)
       : Effect.succeed(Infinity),
     unkeyed.cursor.fill(pageRows)
   ])
@@ -225,9 +235,9 @@ export const claimJobs = Effect.fnUntraced(function*(
     tx.onCommit.push(() => claims.recordClaim(jobs.length, jobs.at(-1)!.row, attempt.conflicts === 0))
   }
   yield* countOnCommit(tx, model.type, "claimed", jobs.length)
-  const nextDueAt = Math.min(scan.nextDueAt, nextMarkerAt)
+  const nextDueAt = Math.min(scan.nextDueAt, nextReadyMarkerAt)
   const { hasMore, needsFreeHandler } = scan
-  return { ...noJobs, jobs, nextDueAt, needsFreeHandler, hasMore: hasMore || nextMarkerAt <= tx.timeMillis }
+  return { ...noJobs, jobs, nextDueAt, needsFreeHandler, hasMore: hasMore || nextReadyMarkerAt <= tx.timeMillis }
 })
 
 /**
@@ -261,7 +271,7 @@ export const transactClaim = <A>(
       if (conflicted === undefined) return
       conflicts++
       runtime.claims.hasLost ||= conflicted.reservedKeys.length > 0
-      // Removing a marker conflicts with adding a job to its queue, so later claims remove fewer markers.
+      // Removing a ready marker conflicts with adding a job to its queue, so later claims remove fewer markers.
       if (conflicted.removals > 0) runtime.claims.recordLostRemovals()
     }
     return Effect.onExit(

@@ -17,7 +17,10 @@ import type { JobScope } from "../definition/model.ts"
 import { hasKeys, HoldEnds, ReadyMarkers, WakeEntries } from "../storage/readyKeys.ts"
 import { readLevels } from "./queueCursor.ts"
 
-/** The number of concurrency keys that a sample reads from each end of the markers, where the extreme priorities are. */
+/**
+ * The number of concurrency keys that a sample reads from each end of the ready markers, where the extreme priorities
+ * are.
+ */
 const SAMPLED_KEYS = 8
 
 /** Returns the due time of the first job of each level of a queue. A level is one priority of one kind of job. */
@@ -30,7 +33,7 @@ const SAMPLED_HOLDS = 8
 
 /**
  * Returns since when a key has been able to run although it is still held, or `Infinity`. Only a claim ends a hold whose time
- * has come, so such a backlog has no marker while the type is paused or has no worker.
+ * has come, so such a backlog has no ready marker while the type is paused or has no worker.
  */
 const earliestEndedHold = Effect.fnUntraced(function*(jobScope: JobScope) {
   const { keys, tx } = jobScope
@@ -52,12 +55,12 @@ const earliestEndedHold = Effect.fnUntraced(function*(jobScope: JobScope) {
 const sampleDueTimesOfKeys = Effect.fnUntraced(function*(jobScope: JobScope) {
   const { keys, tx } = jobScope
   if (!(yield* hasKeys(jobScope))) return []
-  const markers = ReadyMarkers.of(keys)
+  const readyMarkers = ReadyMarkers.of(keys)
   const [endedHold, [firstDelayed], ...sampled] = yield* allReads([
     earliestEndedHold(jobScope),
     WakeEntries.of(keys).range(tx, { limit: 1, snapshot: true }),
-    markers.range(tx, { limit: SAMPLED_KEYS, snapshot: true }),
-    markers.range(tx, { limit: SAMPLED_KEYS, reverse: true, snapshot: true })
+    readyMarkers.range(tx, { limit: SAMPLED_KEYS, snapshot: true }),
+    readyMarkers.range(tx, { limit: SAMPLED_KEYS, reverse: true, snapshot: true })
   ])
   const times = yield* allReads(
     sampled.flat().filter(Table.isIntact).map(({ key: [, , , concurrencyKey] }) =>

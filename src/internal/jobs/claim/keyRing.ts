@@ -6,9 +6,9 @@
  * D, E, A and so on. The queue of the jobs without a key has its place where the ring closes, so it is served once per
  * round, like a key.
  *
- * The ring consists of _markers_: stored rows, sorted by the key's hash, that each say that a key may have due jobs
- * (`storage/readyKeys.ts`). There is one ring for each `Level`: a kind of job (its `lane`, such as new or retried) with
- * one priority.
+ * The ring consists of _ready markers_: stored rows, sorted by the key's hash, that each say that a key may have due
+ * jobs (`storage/readyKeys.ts`). There is one ring for each `Level`: a kind of job (its `lane`, such as new or retried)
+ * with one priority.
  *
  * Owner: one claim. The position outlives it, in the job type's runtime.
  */
@@ -21,13 +21,16 @@ import type { Lane } from "../definition/lanes.ts"
 import { type Level, levelColumns } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { ReadyMarkers } from "../storage/readyKeys.ts"
-import type { Marker, QueueVisit } from "./queueVisit.ts"
+import type { QueueVisit, ReadyMarker } from "./queueVisit.ts"
 
-/** One stop on the way around the ring: the queue of a key, or that of the jobs without a key, which has no marker. */
+/**
+ * One stop on the way around the ring: the queue of a key, or that of the jobs without a key, which has no ready
+ * marker.
+ */
 export interface Stop {
   /** The claim's view of the queue: its due jobs, its running count and its limits. */
   readonly visit: QueueVisit
-  readonly marker: Marker | undefined
+  readonly readyMarker: ReadyMarker | undefined
   /** Whether the claim has chosen a job here. */
   isServed: boolean
 }
@@ -48,12 +51,13 @@ export class KeyRing implements Level {
   readonly #jobScope: JobScope
   readonly #position: Uint8Array
   /**
-   * The markers after the starting position are read first, and then those before it. `undefined` once all are read.
+   * The ready markers after the starting position are read first, and then those before it. `undefined` once all are
+   * read.
    */
   #unreadAfter: Tuple.KeyRange | undefined
   #unreadBefore: Tuple.KeyRange | undefined
 
-  /** `position` is the key of the marker after which the walk begins. */
+  /** `position` is the key of the ready marker after which the walk begins. */
   constructor(jobScope: JobScope, level: Level, position: Uint8Array) {
     this.lane = level.lane
     this.priority = level.priority
@@ -80,8 +84,8 @@ export class KeyRing implements Level {
   }
 
   /**
-   * The marker after which the next claim begins. If the whole ring was read, it is that of the queue that got the last
-   * job. When two keys share three slots, they thus alternate in getting two.
+   * The ready marker after which the next claim begins. If the whole ring was read, it is that of the queue that got
+   * the last job. When two keys share three slots, they thus alternate in getting two.
    */
   get nextPosition(): Uint8Array {
     const last = this.isComplete
@@ -89,39 +93,39 @@ export class KeyRing implements Level {
       : this.stops.findLast(({ isServed }) => isServed) ?? this.stops.at(-1)
     if (last === undefined) return this.#position
     // The copy keeps the buffer of a whole read from staying alive.
-    return last.marker?.key.slice() ?? this.bounds.begin
+    return last.readyMarker?.key.slice() ?? this.bounds.begin
   }
 
-  /** Reads up to `count` further markers. `visitOf` returns the visit of a key, or of the queue without one. */
+  /** Reads up to `count` further ready markers. `visitOf` returns the visit of a key, or of the queue without one. */
   extend(count: number, visitOf: (concurrencyKey: Tuple.Element | undefined) => QueueVisit): Effect.Effect<void> {
     const { keys, tx } = this.#jobScope
-    const markers = ReadyMarkers.of(keys)
+    const readyMarkers = ReadyMarkers.of(keys)
     const read = (range: Tuple.KeyRange | undefined) =>
-      range === undefined ? Effect.succeed([]) : markers.range(tx, { ...range, limit: count + 1, snapshot: true })
+      range === undefined ? Effect.succeed([]) : readyMarkers.range(tx, { ...range, limit: count + 1, snapshot: true })
     return Effect.mapEager(allReads([read(this.#unreadAfter), read(this.#unreadBefore)]), ([after, before]) => {
       /** Takes the first rows of a part, and returns the rest of that part. */
       const take = (range: Tuple.KeyRange, rows: typeof after): Tuple.KeyRange | undefined => {
         const taken = rows.slice(0, count)
         count -= taken.length
         for (const row of taken) {
-          // A marker's columns are `[lane, -priority, hash, concurrency key]`.
+          // A ready marker's columns are `[lane, -priority, hash, concurrency key]`.
           if (Table.isIntact(row)) this.#addStop(visitOf(row.key[3]), row.rawKey)
-          else markers.remove(tx, row)
+          else readyMarkers.remove(tx, row)
         }
         return taken.length === rows.length ? undefined : { begin: rows[taken.length]!.rawKey, end: range.end }
       }
       if (this.#unreadAfter !== undefined) {
         this.#unreadAfter = take(this.#unreadAfter, after)
         if (this.#unreadAfter !== undefined) return
-        this.stops.push({ visit: visitOf(undefined), marker: undefined, isServed: false })
+        this.stops.push({ visit: visitOf(undefined), readyMarker: undefined, isServed: false })
       }
       this.#unreadBefore = take(this.#unreadBefore!, before)
     })
   }
 
   #addStop(visit: QueueVisit, key: Uint8Array): void {
-    const marker = { lane: this.lane, priority: this.priority, key }
-    visit.markers.push(marker)
-    this.stops.push({ visit, marker, isServed: false })
+    const readyMarker = { lane: this.lane, priority: this.priority, key }
+    visit.readyMarkers.push(readyMarker)
+    this.stops.push({ visit, readyMarker, isServed: false })
   }
 }

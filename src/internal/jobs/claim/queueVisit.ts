@@ -3,10 +3,11 @@
  * concurrency key, such as one customer. The visit reads the key's running jobs, its limits and its pause, and counts
  * what the claim takes, so that all workers together keep to those limits.
  *
- * A claim cannot read every key's queue. It visits only those with a stored _marker_, which says that one `Level` of
- * the queue may have due jobs. (A level is one priority of one _lane_, such as the new or the retried jobs.) If a visit
- * finds nothing to start, later claims should not come in vain. So `removeMarker` and `hold` replace the marker by a
- * row that brings it back when the next job is due, or when the key's limit has room again (`storage/readyKeys.ts`).
+ * A claim cannot read every key's queue. It visits only those with a stored _ready marker_, which says that one `Level`
+ * of the queue may have due jobs. (A level is one priority of one _lane_, such as the new or the retried jobs.) If a
+ * visit finds nothing to start, later claims should not come in vain. So `removeReadyMarker` and `hold` replace the
+ * marker by a row that brings it back when the next job is due, or when the key's limit has room again
+ * (`storage/readyKeys.ts`).
  *
  * Owner: the claim. A visit reads from the snapshot, and adds conflicts only for what the claim then relies on. Claims
  * that look at the same key without taking a job from it therefore do not conflict.
@@ -24,8 +25,8 @@ import { logKey, RateLog } from "../storage/rateLimits.ts"
 import * as ReadyKeys from "../storage/readyKeys.ts"
 import { QueueCursor } from "./queueCursor.ts"
 
-/** A marker that a claim has read. */
-export interface Marker extends Level {
+/** A ready marker that a claim has read. */
+export interface ReadyMarker extends Level {
   readonly key: Uint8Array
 }
 
@@ -33,8 +34,8 @@ export class QueueVisit {
   readonly cursor: QueueCursor
   /** It is `undefined` for the queue of the jobs without a key. */
   readonly concurrencyKey: Tuple.Element | undefined
-  /** The markers that have led the claim here. */
-  readonly markers: Array<Marker> = []
+  /** The ready markers that have led the claim here. */
+  readonly readyMarkers: Array<ReadyMarker> = []
   /** The queue's running jobs in all processes, and how many of them this claim starts. */
   running = 0
   taken = 0
@@ -104,22 +105,25 @@ export class QueueVisit {
   }
 
   /**
-   * Removes the marker of a level that has no due job left. If it has a later job, the marker returns at its due time.
+   * Removes the ready marker of a level that has no due job left. If it has a later job, the marker returns at its due
+   * time.
    */
-  removeMarker(marker: Marker): void {
-    const next = this.cursor.laterEntries.find((entry) => isSameLevel(entry, marker))
-    this.cursor.addReadConflicts(marker)
-    ReadyKeys.clearMarker(this.#jobScope, marker.key)
+  removeReadyMarker(readyMarker: ReadyMarker): void {
+    const next = this.cursor.laterEntries.find((entry) => isSameLevel(entry, readyMarker))
+    this.cursor.addReadConflicts(readyMarker)
+    ReadyKeys.clearReadyMarker(this.#jobScope, readyMarker.key)
     // A process whose clock is ahead may already have consumed the wake entry that was written with the job.
-    if (next !== undefined) ReadyKeys.setWakeEntry(this.#jobScope, this.concurrencyKey!, marker, next.scheduledAt)
+    if (next !== undefined) ReadyKeys.setWakeEntry(this.#jobScope, this.concurrencyKey!, readyMarker, next.scheduledAt)
   }
 
-  /** Takes a marker away while its lane has no room. Returns when it comes back, or `Infinity` if that is unknown. */
-  hold(marker: Marker): Effect.Effect<number> {
-    const obstacle = this.#obstacleOf(marker.lane)
+  /**
+   * Takes a ready marker away while its lane has no room. Returns when it comes back, or `Infinity` if that is unknown.
+   */
+  hold(readyMarker: ReadyMarker): Effect.Effect<number> {
+    const obstacle = this.#obstacleOf(readyMarker.lane)
     const isTimed = obstacle.reason !== "maxRunning"
     this.#addLimitConflicts(!isTimed)
-    const write = ReadyKeys.hold(this.#jobScope, this.concurrencyKey!, marker, obstacle)
+    const write = ReadyKeys.hold(this.#jobScope, this.concurrencyKey!, readyMarker, obstacle)
     return Effect.as(write, isTimed ? obstacle.untilMillis : Infinity)
   }
 

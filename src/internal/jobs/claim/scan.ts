@@ -4,7 +4,7 @@
  * damaged or undecodable job at the head of a queue would block all jobs behind it.
  *
  * Each concurrency key, such as a customer's id, has its own queue, which is divided into lanes, such as new and
- * retried jobs. A claim cannot read all queues, so stored _markers_ say which may have due jobs
+ * retried jobs. A claim cannot read all queues, so stored _ready markers_ say which may have due jobs
  * (`storage/readyKeys.ts`). At its end, the scan removes the markers behind which it found none. It also _holds_ each
  * key that is at a limit: it takes the key's markers away until the limit has room. Later claims would otherwise read
  * these queues in vain.
@@ -73,7 +73,7 @@ const MAX_CLAIM_DATA_BYTES = 8_000_000
 /** The size of a transaction at which claiming stops. One more job then still fits, even with a long id and key. */
 const MAX_CLAIM_WRITE_BYTES = 4_000_000
 
-/** The wait of an idle worker before it returns to markers that its scan has had to leave, in milliseconds. */
+/** The wait of an idle worker before it returns to ready markers that its scan has had to leave, in milliseconds. */
 const REVISIT_MILLIS = 1_000
 
 export interface ClaimRequest {
@@ -109,7 +109,7 @@ export interface ClaimAttempt {
    * The store keys of the queue entries that the attempt has reserved, so that other fibers in this process skip them.
    */
   readonly reservedKeys: Array<string>
-  /** The number of markers that it has removed, and whether it has held a key. */
+  /** The number of ready markers that it has removed, and whether it has held a key. */
   removals: number
   hasHeld: boolean
 }
@@ -143,7 +143,7 @@ export interface ScanSetup {
   readonly unkeyed: QueueVisit
   /** The recent starts of the whole job type, if it has a rate limit. Its `room` is how many more may start now. */
   readonly typeLog: RateLog | undefined
-  /** Whether the type has any marker, and whether any key has limits of its own. */
+  /** Whether the type has any ready marker, and whether any key has limits of its own. */
   readonly hasKeys: boolean
   readonly hasKeyLimits: boolean
 }
@@ -224,7 +224,7 @@ export class Scan {
     this.hasMore = this.#isFull(limit)
     this.#writeSharedLeases()
     for (const visit of this.#selection.visits.values()) visit.writeStarts()
-    yield* this.#updateMarkers(deferredWrites(jobScope.tx).addedEntries !== addedEntries)
+    yield* this.#updateReadyMarkers(deferredWrites(jobScope.tx).addedEntries !== addedEntries)
     typeLog?.write()
     const nextStartAt = typeLog?.room === 0 ? typeLog.nextStartMillis : Infinity
     this.nextDueAt = Math.min(this.nextDueAt, unkeyed.cursor.nextDueAt, this.#declined.nextMillis, nextStartAt)
@@ -358,29 +358,37 @@ export class Scan {
     }
   }
 
-  /** Removes the markers that have no due job behind them (`isExhausted`), and holds the keys that are at a limit. */
-  *#updateMarkers(hasQueuedJobs: boolean): Effect.fn.Return<void> {
+  /**
+   * Removes the ready markers that have no due job behind them (`isExhausted`), and holds the keys that are at a limit.
+   */
+  *#updateReadyMarkers(hasQueuedJobs: boolean): Effect.fn.Return<void> {
     const { attempt, jobScope: { keys, tx }, runtime } = this.#setup
-    const visitedMarkers = [...this.#selection.visits.values()].flatMap((visit) =>
-      visit.markers.map((marker) => ({ visit, marker, isExhausted: visit.cursor.isExhausted(marker) }))
+    const visitedReadyMarkers = [...this.#selection.visits.values()].flatMap((visit) =>
+      visit.readyMarkers.map((readyMarker) => ({
+        visit,
+        readyMarker,
+        isExhausted: visit.cursor.isExhausted(readyMarker)
+      }))
     )
-    const exhausted = visitedMarkers.filter(({ isExhausted }) => isExhausted)
-    // Removing a marker conflicts with transactions that add jobs to its queue. A retry removes none, or a stream of
-    // adds could keep the claim from ever committing. Nor does a scan that has itself queued a job: the cursors do not
-    // show that job, so its queue only seems empty.
+    const exhausted = visitedReadyMarkers.filter(({ isExhausted }) => isExhausted)
+    // Removing a ready marker conflicts with transactions that add jobs to its queue. A retry removes none, or a stream
+    // of adds could keep the claim from ever committing. Nor does a scan that has itself queued a job: the cursors do
+    // not show that job, so its queue only seems empty.
     const mayRemove = attempt.conflicts === 0 && !hasQueuedJobs
     // A scan that has claimed jobs risks fewer removals. Their number, `claims.removals`, falls after conflicts.
     const maxRemovals = this.#claimed.length === 0 ? Infinity : Math.floor(runtime.claims.removals)
     attempt.removals = mayRemove ? Math.min(exhausted.length, maxRemovals) : 0
-    for (const { marker, visit } of exhausted.slice(0, attempt.removals)) visit.removeMarker(marker)
+    for (const { readyMarker, visit } of exhausted.slice(0, attempt.removals)) visit.removeReadyMarker(readyMarker)
     for (const { visit } of exhausted) this.nextDueAt = Math.min(this.nextDueAt, visit.cursor.nextDueAt)
 
-    const blocked = visitedMarkers.filter(({ isExhausted, marker, visit }) =>
-      !isExhausted && visit.room(marker.lane) === 0 && (visit.taken === 0 || !this.hasMore)
+    const blocked = visitedReadyMarkers.filter(({ isExhausted, readyMarker, visit }) =>
+      !isExhausted && visit.room(readyMarker.lane) === 0 && (visit.taken === 0 || !this.hasMore)
     )
     attempt.hasHeld = blocked.length > 0
     yield* tx.prefetch(() => blocked.map(({ visit }) => Holds.of(keys).pack([visit.concurrencyKey!])))
-    for (const { marker, visit } of blocked) this.nextDueAt = Math.min(this.nextDueAt, yield* visit.hold(marker))
+    for (const { readyMarker, visit } of blocked) {
+      this.nextDueAt = Math.min(this.nextDueAt, yield* visit.hold(readyMarker))
+    }
 
     // The selection `isCutShort` if it has stopped at its limit of visited keys, so others may still have due jobs.
     const hasProgressed = attempt.removals + blocked.length + this.#claimed.length > 0 || attempt.conflicts > 0

@@ -3,10 +3,10 @@
  * customer adds a million jobs and another then adds one, that job does not wait for the million.
  *
  * There can be too many keys to read them all. For each _level_ (one priority within a _lane_, such as new or retried
- * jobs), the store therefore has a _marker_ for each key that may have due jobs there. Claims walk these markers in a
- * circle (`KeyRing`), and each continues where the last has ended. A claim _visits_ only a few keys: it reads their due
- * jobs, running counts and limits (`QueueVisit`). A visited queue at its place in a ring is a `Stop`. The claim then
- * fills the slots one by one from these stops.
+ * jobs), the store therefore has a _ready marker_ for each key that may have due jobs there. Claims walk these markers
+ * in a circle (`KeyRing`), and each continues where the last has ended. A claim _visits_ only a few keys: it reads
+ * their due jobs, running counts and limits (`QueueVisit`). A visited queue at its place in a ring is a `Stop`. The
+ * claim then fills the slots one by one from these stops.
  *
  * Owner: the claim, which discards the selection when its transaction ends.
  *
@@ -91,7 +91,7 @@ export interface SelectionRules {
 interface LaneRings {
   readonly lane: Lane
   readonly rings: Array<KeyRing>
-  /** The key from which the markers of lower priorities are still unread, or `undefined` if there are none. */
+  /** The key from which the ready markers of lower priorities are still unread, or `undefined` if there are none. */
   begin: Uint8Array | undefined
 }
 
@@ -100,7 +100,7 @@ export class Selection {
   readonly visits = new Map<string, QueueVisit>()
   readonly #jobScope: JobScope
   readonly #rules: SelectionRules
-  /** The one queue of all jobs without a concurrency key. It has no markers. */
+  /** The one queue of all jobs without a concurrency key. It has no ready markers. */
   readonly #unkeyed: QueueVisit
   readonly #lanes: ReadonlyArray<LaneRings>
   /** The visits whose jobs and limits have not been read yet. */
@@ -111,9 +111,9 @@ export class Selection {
   /** Whether the claim has ended because it has visited too many keys. */
   isCutShort = false
 
-  /** The cursor of `unkeyed` must have been filled. Without `hasKeys`, the selection reads no markers. */
+  /** The cursor of `unkeyed` must have been filled. Without `hasKeys`, the selection reads no ready markers. */
   constructor(jobScope: JobScope, rules: SelectionRules, unkeyed: QueueVisit, hasKeys: boolean) {
-    const markers = ReadyMarkers.of(jobScope.keys)
+    const readyMarkers = ReadyMarkers.of(jobScope.keys)
     this.#jobScope = jobScope
     this.#rules = rules
     this.#unkeyed = unkeyed
@@ -121,7 +121,7 @@ export class Selection {
     this.#lanes = LANES.map((lane, number) => ({
       lane,
       rings: [],
-      begin: hasKeys ? markers.bounds({ within: [number] }).begin : undefined
+      begin: hasKeys ? readyMarkers.bounds({ within: [number] }).begin : undefined
     }))
   }
 
@@ -130,12 +130,12 @@ export class Selection {
     for (;;) {
       if (this.#lastVisit?.cursor.needsFill) yield* this.#lastVisit.cursor.fill(this.#rules.pageRows(wanted))
       const lanes = this.#lanes.filter(({ lane }) => this.#rules.isLaneOpen(lane))
-      const unread = lanes.filter((lane) => this.#needsMarkers(lane))
+      const unread = lanes.filter((lane) => this.#needsReadyMarkers(lane))
       if (unread.length > 0) {
         this.isCutShort = this.visits.size >= MAX_VISITS &&
           unread.some((lane) => this.#findRingsToExtend(lane).length > 0)
         if (this.isCutShort) return undefined
-        yield* this.#readMarkers(unread, wanted)
+        yield* this.#readReadyMarkers(unread, wanted)
         continue
       }
       const proposals = lanes.flatMap((lane) => this.#propose(lane) ?? []).sort(compareClaimOrder)
@@ -162,12 +162,12 @@ export class Selection {
 
   /**
    * Returns whether a queue has a job for a level, and its key's limits leave `room` to start it. Its first job may
-   * have a higher priority than the marker.
+   * have a higher priority than the ready marker.
    */
-  #canStartJob({ marker, visit }: Stop, { lane, priority }: Level): boolean {
+  #canStartJob({ readyMarker, visit }: Stop, { lane, priority }: Level): boolean {
     const head = visit.cursor.head(lane)
     if (head === undefined || visit.room(lane) === 0) return false
-    return marker === undefined ? head.priority === priority : head.priority >= priority
+    return readyMarker === undefined ? head.priority === priority : head.priority >= priority
   }
 
   #propose({ lane, rings }: LaneRings): Proposal | undefined {
@@ -179,7 +179,7 @@ export class Selection {
     // In a level that has a ring, the jobs without a key wait for their place in it.
     const head = this.#unkeyed.cursor.head(lane)
     if (head !== undefined && !rings.some(({ priority }) => priority === head.priority)) {
-      proposals.push(toProposal(lane, undefined, [{ visit: this.#unkeyed, marker: undefined, isServed: false }]))
+      proposals.push(toProposal(lane, undefined, [{ visit: this.#unkeyed, readyMarker: undefined, isServed: false }]))
     }
     const [first] = proposals.sort(compareClaimOrder)
     // A key is in the ring of each of its priorities, but is served in that of its first job.
@@ -233,7 +233,7 @@ export class Selection {
 
   // --- reading ---
 
-  /** Returns the rings that have more markers, and no queue that could start a job. */
+  /** Returns the rings that have more ready markers, and no queue that could start a job. */
   #findRingsToExtend({ rings }: LaneRings): ReadonlyArray<KeyRing> {
     return rings.filter((ring) => !ring.isComplete && !ring.stops.some((stop) => this.#canStartJob(stop, ring)))
   }
@@ -247,12 +247,12 @@ export class Selection {
     return last.isComplete && !last.stops.some((stop) => this.#canStartJob(stop, last))
   }
 
-  #needsMarkers(lane: LaneRings): boolean {
+  #needsReadyMarkers(lane: LaneRings): boolean {
     return this.#needsLowerPriority(lane) || this.#findRingsToExtend(lane).length > 0
   }
 
-  /** Reads further markers of some lanes, and then the queues that they name. */
-  *#readMarkers(lanes: ReadonlyArray<LaneRings>, wanted: number): Effect.fn.Return<void> {
+  /** Reads further ready markers of some lanes, and then the queues that they name. */
+  *#readReadyMarkers(lanes: ReadonlyArray<LaneRings>, wanted: number): Effect.fn.Return<void> {
     yield* allReads(lanes.map((lane) => Effect.gen(() => this.#addRings(lane))))
     const rings = lanes.flatMap((lane) => this.#findRingsToExtend(lane))
     // No earlier claim has left a position in these rings, so they start at a random stop.
@@ -273,19 +273,19 @@ export class Selection {
     ])
   }
 
-  /** Adds a ring for the lane's next lower priority that has markers, if that priority could get a slot. */
+  /** Adds a ring for the lane's next lower priority that has ready markers, if that priority could get a slot. */
   *#addRings(laneRings: LaneRings): Effect.fn.Return<void> {
     const { keys, tx } = this.#jobScope
     const { history, random } = this.#rules
-    const markers = ReadyMarkers.of(keys)
-    const { end } = markers.bounds({ within: [LANES.indexOf(laneRings.lane)] })
+    const readyMarkers = ReadyMarkers.of(keys)
+    const { end } = readyMarkers.bounds({ within: [LANES.indexOf(laneRings.lane)] })
     while (this.#needsLowerPriority(laneRings)) {
-      const [row] = yield* markers.range(tx, { begin: laneRings.begin, end, limit: 1, snapshot: true })
+      const [row] = yield* readyMarkers.range(tx, { begin: laneRings.begin, end, limit: 1, snapshot: true })
       if (row?.key === undefined) {
         laneRings.begin = row && keyAfter(row.rawKey)
         continue
       }
-      // A marker's first two columns are its lane and its negated priority.
+      // A ready marker's first two columns are its lane and its negated priority.
       const level = toLevel(row.key[0], row.key[1])
       const position = history.getPosition(level) ?? positionAt(this.#jobScope, level, random.nextDoubleUnsafe())
       const ring = new KeyRing(this.#jobScope, level, position)

@@ -3,9 +3,9 @@
  * concurrency key and starve the others, and all processes would choose the same jobs and conflict. All of it is a
  * hint, whose loss costs only time. Its size does not depend on the number of keys.
  *
- * - To serve the keys in turn, it remembers where the last claim stopped. A claim walks over _markers_, the rows that
- *   say that a key may have due jobs. There is one list of markers (a `Level`) for each priority in each lane, such as
- *   the new or the retried jobs, so there is one position for each list.
+ * - To serve the keys in turn, it remembers where the last claim stopped. A claim walks over _ready markers_, the rows
+ *   that say that a key may have due jobs. There is one list of markers (a `Level`) for each priority in each lane,
+ *   such as the new or the retried jobs, so there is one position for each list.
  * - After conflicts, claims choose among more jobs (`spread`), and delete fewer markers (`removals`).
  *
  * Owner: the job type's runtime.
@@ -37,8 +37,8 @@ export class ClaimHistory {
    */
   spread = 0
   /**
-   * How many markers of emptied queues a claim that has found jobs may delete. Each deletion conflicts with whoever
-   * adds a job to that key, so the number falls after a conflict, even below one, and then recovers.
+   * How many ready markers of emptied queues a claim that has found jobs may delete. Each deletion conflicts with
+   * whoever adds a job to that key, so the number falls after a conflict, even below one, and then recovers.
    */
   removals = MAX_REMOVALS
   /** The stored count of all claimed jobs minus those claimed here. A change shows that another process claims too. */
@@ -47,8 +47,8 @@ export class ClaimHistory {
   recentPositions: ReadonlyArray<Uint8Array> = []
   /** Whether a claim has chosen jobs and then lost them in a conflict, since `remoteClaims` was read. */
   hasLost = false
-  /** Whether the latest claim found more concurrency keys that had become due than it could write markers for. */
-  hasDueMarkers = false
+  /** Whether the latest claim found more concurrency keys that had become due than it could write ready markers for. */
+  hasDueReadyMarkers = false
   /**
    * When a claim last unblocked keys that an application version with other limits had blocked as full ("held"). The
    * next claims wait before they do so again, or the two versions could block and unblock a key in a busy loop.
@@ -68,10 +68,10 @@ export class ClaimHistory {
     return this.#positions.get(levelKey(level))
   }
 
-  /** Records the marker at which a claim has stopped in each level. */
+  /** Records the ready marker at which a claim has stopped in each level. */
   setPositions(positions: ReadonlyArray<readonly [Level, Uint8Array]>): void {
-    for (const [level, marker] of positions) this.#positions.set(levelKey(level), marker)
-    this.recentPositions = positions.map(([, marker]) => marker)
+    for (const [level, readyMarker] of positions) this.#positions.set(levelKey(level), readyMarker)
+    this.recentPositions = positions.map(([, readyMarker]) => readyMarker)
   }
 
   /**
@@ -98,7 +98,7 @@ export class ClaimHistory {
     this.hasLost = false
   }
 
-  /** Lowers `removals` after the conflict of an attempt that has deleted markers. */
+  /** Lowers `removals` after the conflict of an attempt that has deleted ready markers. */
   recordLostRemovals(): void {
     this.removals = Math.max(MIN_REMOVALS, this.removals / 4)
   }

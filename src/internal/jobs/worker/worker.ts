@@ -142,9 +142,9 @@ export class Worker<E> {
     // Even a claim of no jobs learns that an operator has paused the job type, after which the prefetched jobs must not
     // start.
     const checksPause = outcomeCount > 0 && this.#handlers.hasPrefetched
-    // Claims look only at the concurrency keys that are marked as having due jobs. `hasDueMarkers` means that more keys
-    // have become due than the last claim could mark, so the next must continue even without a free slot.
-    const needsNoSlot = checksPause || this.#setup.runtime.claims.hasDueMarkers
+    // Claims look only at the concurrency keys that are marked as having due jobs. `hasDueReadyMarkers` means that more
+    // keys have become due than the last claim could mark, so the next must continue even without a free slot.
+    const needsNoSlot = checksPause || this.#setup.runtime.claims.hasDueReadyMarkers
     if (this.#countFreeSlots(outcomeCount) === 0 && !needsNoSlot) return "full"
     if (this.#handlers.isShortOfCpu) return "shortOfCpu"
     return undefined

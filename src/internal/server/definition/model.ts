@@ -66,7 +66,8 @@ export interface Definition {
   readonly name: string
   /**
    * Whether a host runs the servers on demand. Otherwise the application starts each server. This decides what every
-   * writer stores, such as the markers that tell hosts which servers have work, whether or not its process is a host.
+   * writer stores, such as the ready markers that tell hosts which servers have work, whether or not its process is a
+   * host.
    */
   readonly hosted: boolean
   /** The schema of the tuids, if the definition declares one (`storage/tuid.ts`). */

@@ -28,9 +28,9 @@ export interface HostConfig {
  * Time for which a server keeps its ready marker after other processes have sent it work twice within that time.
  * Clearing the marker would conflict with the next enqueue, which would also have to write it again.
  */
-const KEEP_MARKER_MILLIS = 1_000
+const KEEP_READY_MARKER_MILLIS = 1_000
 
-/** That time is rounded down to a multiple of this, so that the turns that clear markers share round trips. */
+/** That time is rounded down to a multiple of this, so that the turns that clear ready markers share round trips. */
 const KEEP_STEP_MILLIS = 250
 
 /**
@@ -76,8 +76,8 @@ export class Activation {
   delegation: Delegation | undefined = undefined
   /** Monotonic time of the last notification from another process. */
   remoteWorkMillis = -Infinity
-  /** Monotonic time until which turns leave the ready marker in place (`KEEP_MARKER_MILLIS`). */
-  keepMarkerUntilMillis = -Infinity
+  /** Monotonic time until which turns leave the ready marker in place (`KEEP_READY_MARKER_MILLIS`). */
+  keepReadyMarkerUntilMillis = -Infinity
   /** Number of inline calls and out-of-band messages in progress. They prevent passivation. */
   pinCount = 0
   /** Cancels the timer that ends a suspension. */
@@ -110,10 +110,10 @@ export const makeResident = (server: ServerInstance): ResidentServer => {
 
 /** Records a notification from another process, at the given monotonic time. */
 export const recordRemoteWork = (activation: Activation, nowMillis: number): void => {
-  const isBusy = nowMillis - activation.remoteWorkMillis < KEEP_MARKER_MILLIS
+  const isBusy = nowMillis - activation.remoteWorkMillis < KEEP_READY_MARKER_MILLIS
   if (isBusy) {
     const roundedMillis = nowMillis - (nowMillis % KEEP_STEP_MILLIS)
-    activation.keepMarkerUntilMillis = roundedMillis + KEEP_MARKER_MILLIS
+    activation.keepReadyMarkerUntilMillis = roundedMillis + KEEP_READY_MARKER_MILLIS
   }
   activation.remoteWorkMillis = nowMillis
 }

@@ -59,8 +59,8 @@ const extrapolate = (lengths: ReadonlyArray<number>, count: number): number => {
 /** Reads a page of the ready index, and returns those of its servers that are placed on this host. */
 const readPage = Effect.fnUntraced(function*(tx: Attempt, host: Host, begin: Uint8Array | undefined) {
   const limit = tx.pageSize(PAGE_ROWS)
-  const markers = ReadyMarkers.of(getIndexKeys(tx.prefix, host.definition.name))
-  const rows = yield* markers.range(tx, { begin, limit, snapshot: true })
+  const readyMarkers = ReadyMarkers.of(getIndexKeys(tx.prefix, host.definition.name))
+  const rows = yield* readyMarkers.range(tx, { begin, limit, snapshot: true })
   const servers = rows.filter(Table.isIntact).flatMap(({ key: [, tuid] }) => {
     const packed = Tuple.pack(tuid)
     const isOwn = host.isPreferred(hash(packed)) && isHostedTuid(tuid)

@@ -154,10 +154,10 @@ export class Host implements LocalHost {
     return !this.#isClosed && !this.tenant.gate.isClockWrong && this.#watcher.isPreferred(tuidHash)
   }
 
-  wake(packedTuid: Uint8Array, marker: Uint8Array, awaitedUntilMillis: number): void {
+  wake(packedTuid: Uint8Array, readyMarker: Uint8Array, awaitedUntilMillis: number): void {
     // Only this host was notified. `handOver` asks all hosts to scan the ready markers, so that another finds the work.
     if (this.#isClosed) return this.#watcher.handOver()
-    this.#watcher.notify({ packedTuid, readyMarker: Bytes.toLatin1(marker), source: "local", awaitedUntilMillis })
+    this.#watcher.notify({ packedTuid, readyMarker: Bytes.toLatin1(readyMarker), source: "local", awaitedUntilMillis })
   }
 
   /** The earliest time at which this host must wake a server, as for a timer (an _alarm_), or `Infinity`. */
@@ -184,7 +184,7 @@ export class Host implements LocalHost {
     const activation = this.activations.get(packedTuid) ??
       (admits === "any" ? this.#makeActivation(packedTuid, workClass) : "full")
     if (activation === "full") return false
-    // Offering a damaged marker again would not help.
+    // Offering a damaged ready marker again would not help.
     if (activation === "invalid") return true
     if (source === "remote") recordRemoteWork(activation, this.#now())
     const isNew = activation.readyMarker !== readyMarker
@@ -323,8 +323,9 @@ export class Host implements LocalHost {
     activation.wasNotified = false
     // `resident` is the loaded server, which its turns share: its instance, consumer state and restart supervisor.
     const resident = this.activations.getResident(activation)
-    // A server that other processes keep busy keeps its marker, because clearing it would conflict with their sends.
-    resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
+    // A server that other processes keep busy keeps its ready marker, because clearing it would conflict with their
+    // sends.
+    resident.consumer.mayClearReadyMarker = this.#now() >= activation.keepReadyMarkerUntilMillis
     resident.consumer.workClass = workClass
     resident.server.inFlight.enter()
     trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
@@ -379,8 +380,8 @@ export class Host implements LocalHost {
         if (activation.wasNotified) break
         if (batch._tag === "Processed" && !batch.isDrained) break
         activation.awaitedUntilMillis = 0
-        if (batch.isMarkerCleared) return this.activations.markIdle(activation)
-        return this.#suspend(activation, Math.max(0, activation.keepMarkerUntilMillis - this.#now()))
+        if (batch.isReadyMarkerCleared) return this.activations.markIdle(activation)
+        return this.#suspend(activation, Math.max(0, activation.keepReadyMarkerUntilMillis - this.#now()))
     }
     this.#enqueue(activation)
   }
@@ -455,7 +456,7 @@ export class Host implements LocalHost {
 
   /** Stops scheduling a server that is placed on another host. */
   #stopScheduling(activation: Activation): void {
-    // The marker must count as new if the server returns to this host.
+    // The ready marker must count as new if the server returns to this host.
     activation.readyMarker = ""
     activation.declined = undefined
     activation.isAwaitingLock = false

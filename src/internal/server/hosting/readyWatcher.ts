@@ -1,7 +1,7 @@
 /**
  * Tells a host which of its servers have work (are _ready_), without a watch for each server.
  *
- * A sender always writes a marker into the ready index, which is complete but costly to scan. It therefore also
+ * A sender always writes a ready marker into the ready index, which is complete but costly to scan. It therefore also
  * notifies the host: in memory if that is in the same process, and otherwise through a log
  * (`queue/notificationLog.ts`). There is one log for each _shard_, a group of servers by the hash of the tuid, and the
  * log `all` is read by every host. The watcher follows the logs of its host's shards, and scans the index whenever it
@@ -336,12 +336,12 @@ export class ReadyWatcher {
   /** Offers the ready servers of this host's shards, page by page. */
   #scan() {
     const { indexes, offer, tenant } = this.#host
-    const markers = ReadyMarkers.of(indexes)
+    const readyMarkers = ReadyMarkers.of(indexes)
     const readPage = (begin: Uint8Array) =>
-      runTransaction(tenant, (tx) => markers.range(tx, { begin, limit: PAGE_ROWS, snapshot: true }))
+      runTransaction(tenant, (tx) => readyMarkers.range(tx, { begin, limit: PAGE_ROWS, snapshot: true }))
     const scan = Effect.gen({ self: this }, function*() {
-      const shards = this.#placement.shards.map((shard) => markers.bounds({ within: [shard] }))
-      for (let begin = skipTo(shards, markers.prefix); begin !== undefined;) {
+      const shards = this.#placement.shards.map((shard) => readyMarkers.bounds({ within: [shard] }))
+      for (let begin = skipTo(shards, readyMarkers.prefix); begin !== undefined;) {
         const rows = yield* readPage(begin)
         for (const { key, value } of rows.filter(Table.isIntact)) {
           // The key is `[shard, tuid]`.

@@ -44,7 +44,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { ensureExpiryDueBy, openAgenda, readAgenda } from "../storage/agenda/access.ts"
-import { nextMarkerExpiry } from "../storage/agenda/markerExpiry.ts"
+import { nextWaitingMarkerExpiry } from "../storage/agenda/waitingMarkerExpiry.ts"
 import { alarmKey, type AlarmRow, Alarms, dueMillisOf, readEachShard, shardRange } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, Backoff, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
@@ -192,7 +192,7 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
     tx.get(keys.ref.readyKey, "snapshot"),
     tx.get(keys.header, "snapshot"),
     Queue.peek(tx, keys, 1),
-    nextMarkerExpiry(tx, keys),
+    nextWaitingMarkerExpiry(tx, keys),
     readFirstDue(tx, keys)
   ])
   // The waiting markers of a ready server are normally about to be cleared by their replies.

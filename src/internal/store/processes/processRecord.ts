@@ -152,7 +152,7 @@ export class ProcessRecordKeeper {
   readonly #startedMillis: number
   #isClosed = false
   /** The number of commit markers that a commit may still write. */
-  #markersInUse = 0
+  #commitMarkersInUse = 0
   /** The time of the last renewal, or `-Infinity` if there has been none. */
   #writtenMillis = -Infinity
   /** The store's epoch at the last renewal. A restore or a failover starts a new one, and may have lost the renewal. */
@@ -217,14 +217,17 @@ export class ProcessRecordKeeper {
     return this.#isClosed
   }
 
-  onMarkerAcquired(): void {
-    this.#markersInUse++
+  onCommitMarkerAcquired(): void {
+    this.#commitMarkersInUse++
   }
 
-  /** A commit can write its marker after the layer has closed, so the last release deletes the layer's keys again. */
-  onMarkerReleased(): void {
-    this.#markersInUse--
-    if (this.#markersInUse === 0 && this.#isClosed) runForkClean(this.#context)(this.close())
+  /**
+   * A commit can write its commit marker after the layer has closed, so the last release deletes the layer's keys
+   * again.
+   */
+  onCommitMarkerReleased(): void {
+    this.#commitMarkersInUse--
+    if (this.#commitMarkersInUse === 0 && this.#isClosed) runForkClean(this.#context)(this.close())
   }
 
   #removeExpiredLayers(tx: Attempt): Effect.Effect<void> {
@@ -268,10 +271,10 @@ export class ProcessRecordKeeper {
     return Effect.map(reads, ([hasKeys, hasRoles]) => {
       if (hasRoles) roles.clear(tx, id)
       if (!hasKeys) return
-      // A marker that is created meanwhile writes the record, and must make this deletion conflict.
+      // A commit marker that is created meanwhile writes the record, and must make this deletion conflict.
       tx.addReadConflict(singleKeyRange(this.key))
       Process.clear(tx, id)
-      if (this.#markersInUse > 0) this.write(tx)
+      if (this.#commitMarkersInUse > 0) this.write(tx)
     })
   }
 }

@@ -3,8 +3,8 @@
  * change while executions are unfinished. Suppose that a deploy adds a fraud check before a charge. An execution that
  * has already charged has no such check in its history, so its replay must keep the old code.
  *
- * An execution that reaches a patch for the first time takes the new code, and stores a _marker_, a history entry with
- * the patch's name. An execution that replays past that place and finds no marker keeps the old code.
+ * An execution that reaches a patch for the first time takes the new code, and stores a _patch marker_, a history entry
+ * with the patch's name. An execution that replays past that place and finds no marker keeps the old code.
  *
  * Owner: the run.
  *

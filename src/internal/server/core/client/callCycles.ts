@@ -35,7 +35,7 @@ const FIRST_CHECK_MILLIS = 250
 
 /** The bounds of a search. */
 const MAX_SERVERS = 100
-const MAX_MARKERS_PER_SERVER = 200
+const MAX_WAITING_MARKERS_PER_SERVER = 200
 
 /** Returns the origin of a call, or `undefined` if the call blocks no other server of the target's tenant. */
 export const encodeOrigin = (
@@ -60,9 +60,13 @@ const formatAddress = ({ name, tuid }: Address): string => `${name} ${formatTuid
 /** Reads the servers that wait for a call to `callee`. */
 const readWaiters = (tx: Attempt, callee: Waiter): Effect.Effect<ReadonlyArray<Waiter>> => {
   const keys = new ServerKeys(tx.prefix, callee.tuid, { name: callee.name, hosted: false })
-  // The newest markers come first, because the oldest are the most likely to be stale.
-  const markers = WaitingMarkers.of(keys).range(tx, { limit: MAX_MARKERS_PER_SERVER, reverse: true, snapshot: true })
-  return Effect.map(markers, (rows) =>
+  // The newest waiting markers come first, because the oldest are the most likely to be stale.
+  const waitingMarkers = WaitingMarkers.of(keys).range(tx, {
+    limit: MAX_WAITING_MARKERS_PER_SERVER,
+    reverse: true,
+    snapshot: true
+  })
+  return Effect.map(waitingMarkers, (rows) =>
     rows.filter(Table.isIntact).flatMap(({ value }) => {
       const [name, tuid, tag] = unpackOrEmpty(callOriginOf(value))
       if (typeof name !== "string" || !Array.isArray(tuid)) return []

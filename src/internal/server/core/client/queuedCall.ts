@@ -89,7 +89,7 @@ const enqueue = (target: ClientTarget, call: PendingCall, { header, wasAttempted
       keys.notify(tx, Math.ceil(deadlineMillis(call)))
       tx.onCommit.push(() => {
         if (canExpire) expiringId = committedId(tx, itemKey)
-        // A slow commit can outlast the call, and then writes the marker after the call has cleared it.
+        // A slow commit can outlast the call, and then writes the waiting marker after the call has cleared it.
         const hasEnded = !tenant.pendingReplies.has(caller.instance, caller.id)
         if (hasEnded) tenant.cleanupQueue.add(keys.waitingKey(caller.millis, caller.instance, caller.id))
       })

@@ -147,9 +147,9 @@ const processItems = Effect.fnUntracedEager(function*(
   const isDrained = head.isEnd && count === head.items.length
   server.hasBacklog = !isDrained || acquiredLock !== undefined
   // The ready marker tells hosts that the server has work. Clearing it now saves a batch that finds nothing.
-  const isMarkerCleared = !server.hasBacklog && consumer.mayClearMarker &&
+  const isReadyMarkerCleared = !server.hasBacklog && consumer.mayClearReadyMarker &&
     (yield* tryClearReadyMarker(server, tx, true))
-  return { _tag: "Processed", applied, acquired: acquiredLock, isDrained, isMarkerCleared }
+  return { _tag: "Processed", applied, acquired: acquiredLock, isDrained, isReadyMarkerCleared }
 })
 
 /**
@@ -177,7 +177,7 @@ const dequeue = (
 const becomeIdle = (server: ServerInstance, tx: Attempt, consumer: ConsumerState): Effect.Effect<BatchResult> => {
   resetGauges(server)
   if (server.runsOnHostOrGuest) {
-    const isCleared = consumer.mayClearMarker ? tryClearReadyMarker(server, tx, false) : Effect.succeed(false)
+    const isCleared = consumer.mayClearReadyMarker ? tryClearReadyMarker(server, tx, false) : Effect.succeed(false)
     return Effect.mapEager(isCleared, toEmptyResult)
   }
   // Every enqueue changes the counter `push`.
@@ -185,7 +185,7 @@ const becomeIdle = (server: ServerInstance, tx: Attempt, consumer: ConsumerState
   return Effect.succeed({ _tag: "Idle", dueMillis: millisUntilNextTimer(server, consumer, tx.timeMillis) })
 }
 
-const toEmptyResult = (isMarkerCleared: boolean): BatchResult => ({ _tag: "Empty", isMarkerCleared })
+const toEmptyResult = (isReadyMarkerCleared: boolean): BatchResult => ({ _tag: "Empty", isReadyMarkerCleared })
 
 /** Ends a batch without taking a message, because the server has stopped or the tenant may start no work. */
 const leaveToNextConsumer = (tx: Attempt): BatchResult => {

@@ -34,7 +34,7 @@ export const readHeaderAndQueue = (
     // A host runs a server only when it has work. A started server often finds its queue empty, and needs no state.
     ...runsOnHostOrGuest ? likelyStateReads(server, tx) : [],
     // The agenda says when the next timer is due. A host also needs that before it marks the server as idle.
-    ...runsOnHostOrGuest && (isTimerCheckDue || consumer.mayClearMarker) ? [keys.agenda] : []
+    ...runsOnHostOrGuest && (isTimerCheckDue || consumer.mayClearReadyMarker) ? [keys.agenda] : []
   ]
   return allReads([
     tx.get(keys.header),

@@ -25,8 +25,10 @@ export type BatchResult =
     /** The decode failure, if an undecodable message blocks the queue. */
     readonly undecodable?: DecodeFailure
   }
-  /** The queue of a hosted server is empty. `isMarkerCleared` is true if the server no longer has a ready marker. */
-  | { readonly _tag: "Empty"; readonly isMarkerCleared: boolean }
+  /**
+   * The queue of a hosted server is empty. `isReadyMarkerCleared` is true if the server no longer has a ready marker.
+   */
+  | { readonly _tag: "Empty"; readonly isReadyMarkerCleared: boolean }
   /** The message at the head of the queue may acquire the lock, and the host is at `maxLocked`. */
   | { readonly _tag: "NoLockPermit" }
   /**
@@ -42,7 +44,7 @@ export type BatchResult =
     /** True if the batch took every queued message. */
     readonly isDrained: boolean
     /** True if the server has no more work and no longer has a ready marker. */
-    readonly isMarkerCleared: boolean
+    readonly isReadyMarkerCleared: boolean
   }
 
 /** The result of a batch that ran no handler and wrote no dead letter. */
@@ -62,7 +64,7 @@ export class ConsumerState extends BatchProgress {
   /** The scheduling class of the next batch, which decides its share of the CPU and the store. */
   workClass: SharedClass = "background"
   /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
-  mayClearMarker = true
+  mayClearReadyMarker = true
   /** The permit to acquire before handling a message that may lock. Only hosts limit the number of locks. */
   lockPermit: LimitPermit | undefined = undefined
   /** Time at which this consumer last rescheduled timers that were set under a skewed clock. */

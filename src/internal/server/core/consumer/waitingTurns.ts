@@ -29,11 +29,11 @@ const correctPriorities = Effect.fnUntraced(function*(tenant: TenantRuntime, ser
   const read = (tx: Attempt) =>
     allReads(turns.map(({ keys }) => WaitingMarkers.of(keys).range(tx, { limit: 1, snapshot: true })))
   // The turns themselves report a store that fails.
-  const markers = yield* Effect.orElseSucceed(
+  const waitingMarkers = yield* Effect.orElseSucceed(
     runTransaction(tenant, read, { maxAttempts: 1, workClass: "delivery" }),
     () => []
   )
-  for (const [index, rows] of markers.entries()) {
+  for (const [index, rows] of waitingMarkers.entries()) {
     const { slot } = turns[index]!
     if (rows.length > 0) slot.raise()
     else slot.lower()

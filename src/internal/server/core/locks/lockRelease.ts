@@ -313,10 +313,10 @@ export const RERUNS_EXHAUSTED_CAUSE = `the locked handler's changes conflicted w
  * Wakes the consumers and hosts that wait for the lock. If the release has cleared the ready marker, the key that says
  * that a hosted server has work, its host then only reads the empty queue, and commits nothing.
  */
-const notifyUnlocked = (server: ServerInstance, tx: Attempt, isMarkerCleared = false): void => {
+const notifyUnlocked = (server: ServerInstance, tx: Attempt, isReadyMarkerCleared = false): void => {
   server.hasBacklog = false
   signalKey(server.tenant, tx, server.keys.header)
-  if (isMarkerCleared) notifyReady(tx, server.keys.ref, 0)
+  if (isReadyMarkerCleared) notifyReady(tx, server.keys.ref, 0)
   else server.keys.notify(tx)
 }
 

@@ -10,7 +10,7 @@ import { describeProblem, type ErrorText } from "../../../queue/itemHeader.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
-import { scheduleMarkerExpiry } from "../../storage/agenda/markerExpiry.ts"
+import { scheduleWaitingMarkerExpiry } from "../../storage/agenda/waitingMarkerExpiry.ts"
 import type { ServerHeader, ServerLock } from "../../storage/header.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { writeHeader } from "../../storage/stateWrite.ts"
@@ -58,7 +58,7 @@ export const endLock = (
   clearLock(tx, keys, header)
   if (!hasStoredMessage(lock)) {
     // A priority call is not stored, so no later handling clears its waiting marker, and its process may have crashed.
-    return kind === "call" ? Effect.as(scheduleMarkerExpiry(tx, keys, millis), undefined) : Effect.undefined
+    return kind === "call" ? Effect.as(scheduleWaitingMarkerExpiry(tx, keys, millis), undefined) : Effect.undefined
   }
   return Effect.flatMap(Chunks.read(tx, keys.lockedMessageKey(token)), (stored) => {
     if (stored === undefined) return Effect.undefined

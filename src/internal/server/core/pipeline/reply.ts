@@ -30,7 +30,7 @@ export const sendOrDefer = (
     markWaiting(tx, keys, caller)
     return Effect.void
   }
-  // The marker stays as it is until the locked handler replies.
+  // The waiting marker stays as it is until the locked handler replies.
   if (locks) return Effect.void
   return reply === undefined ? markDeferred(tx, keys, caller) : sendReply(batch, message, caller, reply)
 }

@@ -20,7 +20,7 @@ import { CurrentPendingReplies, writeReply } from "../../../store/messaging/pend
 import { CurrentProcessRecordKeeper } from "../../../store/processes/processRecord.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { RangeRead } from "../../../store/transaction/reads/reads.ts"
-import { scheduleMarkerExpiry } from "../../storage/agenda/markerExpiry.ts"
+import { scheduleWaitingMarkerExpiry } from "../../storage/agenda/waitingMarkerExpiry.ts"
 import { type ServerKeys, WaitingMarkers } from "../../storage/layout.ts"
 
 /**
@@ -38,8 +38,8 @@ const DEFERRED = Uint8Array.of(2)
 const MAX_WAITING_MARKERS = 20_000
 
 /** Range of the number of waiting markers that are read with the queue. A larger batch needs another round trip. */
-const MIN_PREFETCHED_MARKERS = 16
-const MAX_PREFETCHED_MARKERS = 100
+const MIN_PREFETCHED_WAITING_MARKERS = 16
+const MAX_PREFETCHED_WAITING_MARKERS = 100
 
 interface InlineCallReply {
   readonly caller: Caller
@@ -54,26 +54,26 @@ const isSameCaller = (a: Caller, b: Caller): boolean => a.id === b.id && Tuple.e
 
 /** Writes the waiting marker of a call. */
 export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller): void =>
-  writeMarker(tx, keys, caller, caller.origin === undefined ? WAITING : Bytes.concat(WAITING, caller.origin))
+  writeWaitingMarker(tx, keys, caller, caller.origin === undefined ? WAITING : Bytes.concat(WAITING, caller.origin))
 
 /** Writes the waiting marker of a direct call whose handler has deferred its reply. Such a call has no marker yet. */
 export const markDirectCallDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
-  writeMarker(tx, keys, caller, DEFERRED)
-  return scheduleMarkerExpiry(tx, keys, caller.millis)
+  writeWaitingMarker(tx, keys, caller, DEFERRED)
+  return scheduleWaitingMarkerExpiry(tx, keys, caller.millis)
 }
 
-const writeMarker = (tx: Attempt, keys: ServerKeys, caller: Caller, value: Uint8Array): void => {
+const writeWaitingMarker = (tx: Attempt, keys: ServerKeys, caller: Caller, value: Uint8Array): void => {
   Context.get(tx.keyspace.services, CurrentProcessRecordKeeper)?.renewIfDue(tx)
   tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), value)
 }
 
 /** Returns the origin in the value of a waiting marker, which is empty if the call has none. */
-export const callOriginOf = (marker: Uint8Array): Uint8Array => marker.subarray(WAITING.length)
+export const callOriginOf = (waitingMarker: Uint8Array): Uint8Array => waitingMarker.subarray(WAITING.length)
 
 /** Returns the read of the first waiting markers of a server, so that a small batch can reply without a further round trip. */
 export const firstWaitingMarkers = (keys: ServerKeys, batchLimit: number): RangeRead => ({
   ...Tuple.range([], keys.waiting),
-  limit: Math.min(MAX_PREFETCHED_MARKERS, MIN_PREFETCHED_MARKERS + batchLimit),
+  limit: Math.min(MAX_PREFETCHED_WAITING_MARKERS, MIN_PREFETCHED_WAITING_MARKERS + batchLimit),
   reverse: false
 })
 
@@ -83,7 +83,7 @@ export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Eff
   return Effect.flatMap(tx.get(key), (waiting) => {
     if (waiting === undefined) return Effect.void
     tx.set(key, DEFERRED)
-    return scheduleMarkerExpiry(tx, keys, caller.millis)
+    return scheduleWaitingMarkerExpiry(tx, keys, caller.millis)
   })
 }
 

@@ -38,7 +38,7 @@ import { dueMillisOf, Expiries, EXPIRY_ALARM, type ExpiryRow, readEachShard, rea
 import { type DueEntry, removeExpired } from "../idempotency/records.ts"
 import { ServerKeys } from "../layout.ts"
 import { ensureExpiryDueBy, openAgenda } from "./access.ts"
-import { nextMarkerExpiry, sweepMarkers } from "./markerExpiry.ts"
+import { nextWaitingMarkerExpiry, sweepWaitingMarkers } from "./waitingMarkerExpiry.ts"
 
 /** Interval at which the index is polled for new entries. A shorter retention reduces it, down to `MIN_DELAY_MILLIS`. */
 const POLL_INTERVAL_MILLIS = 60_000
@@ -138,7 +138,7 @@ const setMissingAlarms = Effect.fnUntraced(
     for (const { key } of page.items) {
       if (key === undefined) continue
       const keys = new ServerKeys(tx.prefix, key[1], definition)
-      yield* ensureExpiryDueBy(tx, keys, yield* nextMarkerExpiry(tx, keys))
+      yield* ensureExpiryDueBy(tx, keys, yield* nextWaitingMarkerExpiry(tx, keys))
     }
     return page.cursor
   }
@@ -191,10 +191,10 @@ const sweep = Effect.fnUntraced(function*(
     if (key === EXPIRY_ALARM) withAlarm.push(keys)
     else getOrCreate(byServer, keys.prefixString, () => ({ keys, entries: [] })).entries.push({ key, removalMillis })
   }
-  const markersPerServer = Math.floor(limit / withAlarm.length)
+  const waitingMarkersPerServer = Math.floor(limit / withAlarm.length)
   const [removed, swept] = yield* allReads([
     allReads([...byServer.values()].map(({ entries, keys }) => removeExpired(tx, keys, entries))),
-    allReads(withAlarm.map((keys) => sweepServer(tx, keys, markersPerServer)))
+    allReads(withAlarm.map((keys) => sweepServer(tx, keys, waitingMarkersPerServer)))
   ])
   // A server's agenda holds its timers and alarms. One that is no longer used shrinks back to a single row. That step
   // gives up if another fiber writes meanwhile, so it follows the concurrent sweeps.
@@ -205,11 +205,11 @@ const sweep = Effect.fnUntraced(function*(
   }
 })
 
-/** Deletes up to `limit` expired markers of one server, and moves its expiry alarm. */
+/** Deletes up to `limit` expired waiting markers of one server, and moves its expiry alarm. */
 const sweepServer = (tx: Attempt, keys: ServerKeys, limit: number) =>
   Effect.mapEager(
     // The commit checks `keys.backoff` for a request to let another writer go first. Prefetching it saves a round trip.
-    allReads([openAgenda(tx, keys), sweepMarkers(tx, keys, limit), tx.prefetch(() => [keys.backoff])]),
+    allReads([openAgenda(tx, keys), sweepWaitingMarkers(tx, keys, limit), tx.prefetch(() => [keys.backoff])]),
     ([agenda, dueMillis]) => {
       // The caller has cleared the entry, which must be written again even if its time stays the same.
       agenda.setExpiry(Infinity)

@@ -46,7 +46,7 @@ export const failedBeforeCommit = (error: BackendError): Effect.Effect<FailedAtt
 /** What the end of an attempt needs from its transaction. */
 interface CommitState<A> {
   readonly options: { readonly onPreCommitted?: (value: A) => void }
-  readonly marker: CommitMarker | undefined
+  readonly commitMarker: CommitMarker | undefined
   /** The results of the attempts whose commits may have been applied, indexed by attempt number. */
   readonly results: Array<BodyResult<A>>
   readonly attempts: number
@@ -57,13 +57,13 @@ interface CommitState<A> {
  */
 export const recoverOrRun = <A, E>(
   tx: Attempt,
-  marker: CommitMarker,
+  commitMarker: CommitMarker,
   restore: Restore,
   run: Effect.Effect<AttemptOutcome<A, E>>,
   { options, results }: CommitState<A>
 ): Effect.Effect<AttemptOutcome<A, E>> =>
   Effect.flatMap(
-    Effect.exit(restore(marker.readAppliedAttempt(tx))),
+    Effect.exit(restore(commitMarker.readAppliedAttempt(tx))),
     (appliedAttempt): Effect.Effect<AttemptOutcome<A, E>> => {
       if (tx.failure !== undefined) return failedBeforeCommit(tx.failure)
       if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)
@@ -73,7 +73,7 @@ export const recoverOrRun = <A, E>(
       return Effect.matchEffect(restore(confirmReads(tx.driver)), {
         onFailure: failedBeforeCommit,
         onSuccess: () => {
-          marker.hasUnknownCommit = false
+          commitMarker.hasUnknownCommit = false
           const hookErrors: Array<unknown> = []
           runPreCommittedHooks(result, options, hookErrors)
           runCommitHooks(result.tx, hookErrors)
@@ -130,16 +130,16 @@ const reportHookErrors = <A, E>(
 export const finishFailedBody = <A, E>(
   tx: Attempt,
   cause: Cause.Cause<E>,
-  marker: CommitMarker | undefined
+  commitMarker: CommitMarker | undefined
 ): Effect.Effect<AttemptOutcome<A, E>> => {
   if (tx.failure !== undefined) return failedBeforeCommit(tx.failure)
   const exit = Exit.failCause(cause)
   // The body may have interrupted itself because a read was answered with a wrongly predicted value, so retry.
   if (tx.hasSpeculated && Cause.hasInterrupts(cause)) return failedBeforeCommit(speculationConflictError())
-  const blocker = marker?.hasUnknownCommit === true ? marker.lateCommitBlocker(tx.attemptId) : undefined
+  const blocker = commitMarker?.hasUnknownCommit === true ? commitMarker.lateCommitBlocker(tx.attemptId) : undefined
   return Effect.matchEffect(blocker === undefined ? confirmReads(tx.driver) : tx.driver.commit(blocker, () => {}), {
     onSuccess: () => {
-      if (marker !== undefined) marker.hasUnknownCommit = false
+      if (commitMarker !== undefined) commitMarker.hasUnknownCommit = false
       const hookErrors: Array<unknown> = []
       for (const hook of tx.onResult) runHook(hook, hookErrors)
       return reportHookErrors<A, E>(hookErrors, { _tag: "Done", exit })
@@ -151,14 +151,14 @@ export const finishFailedBody = <A, E>(
 export const commitAttempt = <A, E>(
   tx: Attempt,
   value: A,
-  { results, options, marker, attempts }: CommitState<A>
+  { results, options, commitMarker, attempts }: CommitState<A>
 ): Effect.Effect<AttemptOutcome<A, E>> => {
   if (tx.failure !== undefined) return failedBeforeCommit(tx.failure)
   for (const hook of tx.beforeCommit) hook()
-  if (tx.hasWrites || marker?.hasUnknownCommit === true) marker?.write(tx)
+  if (tx.hasWrites || commitMarker?.hasUnknownCommit === true) commitMarker?.write(tx)
   if (tx.failure !== undefined) return failedBeforeCommit(tx.failure)
   const result: BodyResult<A> = { value, tx }
-  if (marker !== undefined) results[attempts] = result
+  if (commitMarker !== undefined) results[attempts] = result
   let isPreCommitted = false
   const hookErrors: Array<unknown> = []
   const onPreCommitted = () => {
@@ -168,7 +168,7 @@ export const commitAttempt = <A, E>(
   }
   const onSuccess = (versionstamp: Uint8Array) => {
     tx.versionstamp = versionstamp
-    if (marker !== undefined) marker.hasUnknownCommit = false
+    if (commitMarker !== undefined) commitMarker.hasUnknownCommit = false
     if (tx.hasWrites) recordWrite(tx.keyspace.backend)
     onPreCommitted()
     runCommitHooks(tx, hookErrors)

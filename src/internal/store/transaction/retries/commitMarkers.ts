@@ -20,9 +20,9 @@
  * 3. Only the transaction that owns a marker sets it. After an unknown result, the next attempt writes the marker even
  *    if it is read-only or its body fails. So a transaction that was reported as not applied is never applied later.
  * 4. A marker is created again before its next use if the store may no longer have it. That is so after a restore or a
- *    failover (a new _epoch_), and after `MARKER_REFRESH_MILLIS`, long before the process can expire. The age does not
- *    count in a layer that runs a host or a worker (`hasRoles`): its heartbeats keep it from expiring, and its periodic
- *    reads should cause no commit.
+ *    failover (a new _epoch_), and after `COMMIT_MARKER_REFRESH_MILLIS`, long before the process can expire. The age
+ *    does not count in a layer that runs a host or a worker (`hasRoles`): its heartbeats keep it from expiring, and its
+ *    periodic reads should cause no commit.
  * 5. If a transaction gives up with an unknown result, its writes must not appear after a later transaction has found
  *    them missing. Its marker, now _in doubt_, is therefore deleted before another transaction gets a marker. It is
  *    never reused, so a delayed deletion is harmless. The deletion does not wait for the layer's _recovery_ (its
@@ -52,7 +52,7 @@ import { storeTimeMillis } from "../storeTime.ts"
 import { completeWrite } from "../storeWaits.ts"
 
 /** Age at which a marker is created again. This is far below the time after which a process record expires. */
-const MARKER_REFRESH_MILLIS = 10 * 60_000
+const COMMIT_MARKER_REFRESH_MILLIS = 10 * 60_000
 
 /** Number of markers that one commit deletes. */
 const MAX_DELETIONS = 1_000
@@ -120,15 +120,15 @@ interface ProcessRecordRow {
   /** Whether the layer has closed, which deletes its markers. */
   readonly isClosed: boolean
   /** A marker is released when no commit can write it any more. */
-  readonly onMarkerAcquired: () => void
-  readonly onMarkerReleased: () => void
+  readonly onCommitMarkerAcquired: () => void
+  readonly onCommitMarkerReleased: () => void
 }
 
 /**
  * Where markers are stored. A marker is created only after the layer's recovery, which may have to create the tenant
  * again (`recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is removed.
  */
-interface MarkerStore {
+interface CommitMarkerStore {
   readonly backend: Keyspace["backend"]
   readonly recovery?: { readonly await: Effect.Effect<void, BackendError>; recordRefusal(): void } | undefined
 }
@@ -154,8 +154,8 @@ export class CommitMarkerPool {
    * Runs `use` with a marker. Afterwards the marker returns to the pool, unless its creation failed or a commit that
    * writes it may still reach the store.
    */
-  withMarker<A, E>(
-    store: MarkerStore,
+  withCommitMarker<A, E>(
+    store: CommitMarkerStore,
     clock: Clock.Clock,
     use: (marker: CommitMarker) => Effect.Effect<A, E>
   ): Effect.Effect<A, E | BackendError> {
@@ -163,20 +163,20 @@ export class CommitMarkerPool {
       if (this.#interruptedCommits.size > 0) {
         return Effect.flatMap(
           Fiber.awaitAll([...this.#interruptedCommits]),
-          () => this.withMarker(store, clock, use)
+          () => this.withCommitMarker(store, clock, use)
         )
       }
       if (this.#inDoubt.length > 0) {
-        return Effect.flatMap(this.#deleteInDoubt(store, clock), () => this.withMarker(store, clock, use))
+        return Effect.flatMap(this.#deleteInDoubt(store, clock), () => this.withCommitMarker(store, clock, use))
       }
       const now = storeTimeMillis(store.backend, clock)
-      const marker = this.#free.pop() ?? this.#makeMarker()
+      const marker = this.#free.pop() ?? this.#makeCommitMarker()
       const { epoch } = store.backend.timeline
       const isFresh = () => {
-        const maxAgeMillis = this.#processRecord.hasRoles ? Infinity : MARKER_REFRESH_MILLIS
+        const maxAgeMillis = this.#processRecord.hasRoles ? Infinity : COMMIT_MARKER_REFRESH_MILLIS
         return now - marker.writtenMillis < maxAgeMillis && marker.epoch === epoch && !this.#processRecord.isClosed
       }
-      this.#processRecord.onMarkerAcquired()
+      this.#processRecord.onCommitMarkerAcquired()
       const release = () => {
         marker.interruptedCommit = undefined
         const hooks = marker.onUnknownResult.splice(0)
@@ -186,7 +186,7 @@ export class CommitMarkerPool {
           return
         }
         if (isFresh()) this.#free.push(marker)
-        this.#processRecord.onMarkerReleased()
+        this.#processRecord.onCommitMarkerReleased()
       }
       setFinalizer(() => {
         const commit = marker.interruptedCommit
@@ -217,20 +217,20 @@ export class CommitMarkerPool {
     })
   }
 
-  #makeMarker(): CommitMarker {
+  #makeCommitMarker(): CommitMarker {
     const key = Tuple.pack([this.#nextIndex], this.#prefix)
     this.#nextIndex++
     return new CommitMarker(key)
   }
 
   /** Deletes the markers in doubt, so that their delayed commits conflict. All transactions that wait share one commit. */
-  #deleteInDoubt({ backend, recovery }: MarkerStore, clock: Clock.Clock): Effect.Effect<void, BackendError> {
+  #deleteInDoubt({ backend, recovery }: CommitMarkerStore, clock: Clock.Clock): Effect.Effect<void, BackendError> {
     const deleted = Effect.withFiber(({ context }) => {
       if (this.#inDoubt.length === 0) return Effect.void
       if (this.#deletion === undefined || this.#deletion.pollUnsafe() !== undefined) {
         const clears = this.#inDoubt.slice(0, MAX_DELETIONS).map(({ key }) => ({ op: "clear" as const, key }))
         const release = () =>
-          this.#inDoubt.splice(0, clears.length).forEach(() => this.#processRecord.onMarkerReleased())
+          this.#inDoubt.splice(0, clears.length).forEach(() => this.#processRecord.onCommitMarkerReleased())
         this.#deletion = runForkClean(context)(commitWithRetries({ backend }, clock, clears, [], release))
       }
       return Fiber.join(this.#deletion)
@@ -244,7 +244,7 @@ export class CommitMarkerPool {
 
 /** Commits a request that is safe to repeat. `onCommit` runs even if the caller has been interrupted. */
 const commitWithRetries = (
-  { backend, recovery }: MarkerStore,
+  { backend, recovery }: CommitMarkerStore,
   clock: Clock.Clock,
   mutations: ReadonlyArray<Mutation>,
   readConflicts: CommitRequest["readConflicts"],

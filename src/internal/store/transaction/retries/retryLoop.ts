@@ -5,7 +5,7 @@
  * Before its first attempt, a transaction takes two things. A _slot_ limits the number of concurrent transactions, so
  * that the store is not overloaded (`storeLoad.ts`). A _commit marker_ is the key that shows whether a commit without a
  * response was applied, so that a retry does not apply it twice (`commitMarkers.ts`). The code nests in that order:
- * `runWithSlot`, `runWithMarker`, `retryLoop`.
+ * `runWithSlot`, `runWithCommitMarker`, `retryLoop`.
  *
  * Owner: the calling fiber.
  *
@@ -100,7 +100,7 @@ export const transactIn = <A, E>(
   const state = new TransactionState(fiber, target, body, options)
   const scheduler = getScheduler(state.clock)
   // A manual clock has no scheduler, and therefore no slots.
-  if (scheduler === undefined) return runWithMarker(state)
+  if (scheduler === undefined) return runWithCommitMarker(state)
   return withoutPreemption(fiber, runWithSlot(state, scheduler))
 }
 
@@ -114,7 +114,7 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
       setFinalizer(() => {
         scheduler.countTransactions(workClass, -1)
       })
-      return runWithMarker(state)
+      return runWithCommitMarker(state)
     }
 
     const source = fiber.getRef(CurrentWorkSource) ?? target.services
@@ -135,8 +135,8 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
       // The application's code loses its slot if it waits for something other than the store. The batches of servers,
       // which pass a `workClass`, need no such check: their handlers can wait only for the store.
       if (options.runsUserCode === true && options.workClass === undefined) slot.watchBody(fiber.context)
-      if (workClass !== "cleanup") return runWithMarker(state)
-      return Effect.flatMap(scheduler.awaitCleanupTurn, () => runWithMarker(state))
+      if (workClass !== "cleanup") return runWithCommitMarker(state)
+      return Effect.flatMap(scheduler.awaitCleanupTurn, () => runWithCommitMarker(state))
     }
     if (!slot.isWaiting) return run()
     if (workClass === "request" && target.waitingRequests !== undefined) {
@@ -147,14 +147,14 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
     return Effect.flatMap(slot.await(fiber.context, RETRY_BUDGET_MILLIS), run)
   })
 
-const runWithMarker = <A, E>(state: TransactionState<A, E>): Effect.Effect<A, E | BackendError> => {
+const runWithCommitMarker = <A, E>(state: TransactionState<A, E>): Effect.Effect<A, E | BackendError> => {
   const { clock, target } = state
   const run = Effect.onExitPrimitive(retryLoop(state), (exit) => {
     state.reservation?.close(Exit.hasInterrupts(exit))
   })
   if (target.commitMarkers === undefined) return run
-  return target.commitMarkers.withMarker(target, clock, (marker) => {
-    state.marker = marker
+  return target.commitMarkers.withCommitMarker(target, clock, (commitMarker) => {
+    state.commitMarker = commitMarker
     return run
   })
 }
@@ -223,7 +223,7 @@ const awaitCpu = <A, E>({ clock, member, workClass }: TransactionState<A, E>): E
 /**
  * Runs the small transaction with which a process asks other processes to let it write first, or looks for such a
  * request (`backoffRequest.ts`). It uses the slot of the waiting transaction. Repeating it is harmless, so it has no
- * marker.
+ * commit marker.
  */
 const runSeparately = (target: TransactionTarget): RunSeparately => (body) =>
   Effect.withFiber((fiber) => {

@@ -76,7 +76,7 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, state.clock.currentTimeMillisUnsafe() - state.startedMillis)
   if (isConflict(error) && error !== NOT_GRANTED) recordConflict(state)
 
-  const canResolveDoubt = isInDoubt && state.marker !== undefined
+  const canResolveDoubt = isInDoubt && state.commitMarker !== undefined
   const isRetryable = error.isRetryable || isLeftToRecovery || canResolveDoubt
   if (!isRetryable || isExhausted(state)) return giveUp(state, error)
 
@@ -113,7 +113,7 @@ const recordFailure = <A, E>(state: TransactionState<A, E>, error: BackendError)
 
 const recordUnknownCommit = <A, E>(state: TransactionState<A, E>, error: BackendError): void => {
   state.unknownCommitError = error
-  if (state.marker !== undefined) state.marker.hasUnknownCommit = true
+  if (state.commitMarker !== undefined) state.commitMarker.hasUnknownCommit = true
 }
 
 /**

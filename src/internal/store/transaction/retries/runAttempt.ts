@@ -65,14 +65,14 @@ const beginAndRun = <A, E>(state: TransactionState<A, E>): Outcome<A, E> =>
 
 /**
  * Runs the attempt on an open transaction of the driver. `restore` restores the caller's interruptibility. A retry
- * first reads `marker`, a key that shows whether an earlier commit without a response was applied.
+ * first reads `commitMarker`, a key that shows whether an earlier commit without a response was applied.
  */
 const runWithDriver = <A, E>(
   state: TransactionState<A, E>,
   driver: DriverTransaction,
   restore: Restore
 ): Outcome<A, E> => {
-  const { marker, target: { recovery } } = state
+  const { commitMarker, target: { recovery } } = state
   // This check follows `begin`, which can itself detect a restore or a failover.
   if (recovery?.isPending === true) {
     driver.close()
@@ -82,8 +82,8 @@ const runWithDriver = <A, E>(
   const tx = openAttempt(state, driver)
   const run = runBodyAndCommit(state, tx, restore)
   // `results` has the body's result for each earlier attempt whose commit may have been applied.
-  const mayHaveCommitted = marker !== undefined && state.attempts > 1 && state.results.length > 0
-  return Effect.onExitPrimitive(mayHaveCommitted ? recoverOrRun(tx, marker, restore, run, state) : run, () => {
+  const mayHaveCommitted = commitMarker !== undefined && state.attempts > 1 && state.results.length > 0
+  return Effect.onExitPrimitive(mayHaveCommitted ? recoverOrRun(tx, commitMarker, restore, run, state) : run, () => {
     closeAttempt(state, tx)
   })
 }
@@ -129,7 +129,7 @@ const openAttempt = <A, E>(state: TransactionState<A, E>, driver: DriverTransact
 const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, restore: Restore): Outcome<A, E> => {
   const body = state.isStrict ? runTwiceAndCompare(tx, state.body) : provideAttempt(state.body, tx)
   const onFailure = (cause: Cause.Cause<E>) => {
-    const finish = () => awaitCommit(state, finishFailedBody<A, E>(tx, cause, state.marker), restore)
+    const finish = () => awaitCommit(state, finishFailedBody<A, E>(tx, cause, state.commitMarker), restore)
     // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
     return Cause.hasInterrupts(cause) ? Effect.flatMap(restore(Effect.void), finish) : finish()
   }
@@ -175,7 +175,7 @@ const awaitCommit = <A, E>(state: TransactionState<A, E>, commit: Outcome<A, E>,
 
 /** Closes an attempt now or, if its fiber was interrupted during the commit, when that commit has ended. */
 const closeAttempt = <A, E>(state: TransactionState<A, E>, tx: Attempt): void => {
-  const { interruptedCommit, marker, slot, workClass } = state
+  const { interruptedCommit, commitMarker, slot, workClass } = state
   // The scheduler expects more work after an attempt for the application or a write, but not after a poll or a cleanup.
   const suggestsMoreWork = workClass === "request" || workClass === "call" || (tx.hasWrites && workClass !== "cleanup")
   if (suggestsMoreWork) slot?.load.scheduler.recordWork()
@@ -183,10 +183,10 @@ const closeAttempt = <A, E>(state: TransactionState<A, E>, tx: Attempt): void =>
   state.operations = tx.readCount + tx.writeCount
   if (interruptedCommit === undefined) return tx.close()
 
-  const writesMarker = marker !== undefined && (tx.hasWrites || marker.hasUnknownCommit)
-  if (writesMarker) marker.interruptedCommit = interruptedCommit
+  const writesCommitMarker = commitMarker !== undefined && (tx.hasWrites || commitMarker.hasUnknownCommit)
+  if (writesCommitMarker) commitMarker.interruptedCommit = interruptedCommit
   interruptedCommit.addObserver((exit) => {
-    if (writesMarker && isResultUnknown(exit)) marker.hasUnknownCommit = true
+    if (writesCommitMarker && isResultUnknown(exit)) commitMarker.hasUnknownCommit = true
     // No fiber is left to await the watches.
     for (const watch of tx.watches) watch.onCancel?.()
     tx.close()

@@ -117,7 +117,7 @@ export class TransactionState<A, E> implements AttemptHistory {
   // What the transaction holds.
   /** Its place within the limit on concurrent transactions. */
   slot: StoreSlot | undefined = undefined
-  marker: CommitMarker | undefined = undefined
+  commitMarker: CommitMarker | undefined = undefined
   /** Its place among this process's writers of the same servers. */
   reservation: Reservation | undefined = undefined
 

@@ -26,7 +26,7 @@ import { FailingJobs } from "../../../jobs/storage/failingJobs.ts"
 import { indexesOf, indexKey, isCurrentIndexKey, isWaiting } from "../../../jobs/storage/indexes.ts"
 import { abandonedLease, Heartbeats, leaseNameOf, Leases, readLeases } from "../../../jobs/storage/leaseRecords.ts"
 import { Dependents, DependentsIds, hasEnded, ParentData, Parents } from "../../../jobs/storage/parents.ts"
-import { HoldEnds, Holds, markerKey, WakeEntries } from "../../../jobs/storage/readyKeys.ts"
+import { HoldEnds, Holds, readyMarkerKey, WakeEntries } from "../../../jobs/storage/readyKeys.ts"
 import { JobChunks, JobRows, sizeOf, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import { decode as decodeManifest, manifestKey } from "../../../server/storage/manifest.ts"
 import { isIntact, type Table } from "../../../store/table/table.ts"
@@ -75,7 +75,7 @@ const isNamedByLease = (tx: Attempt, keys: Layout.JobKeys, id: Tuple.Element, to
  */
 const willWorkersFind = Effect.fnUntraced(
   function*(tx: Attempt, keys: Layout.JobKeys, key: Tuple.Element, row: StoredJobRow) {
-    if ((yield* tx.get(markerKey(keys, key, row), "snapshot")) !== undefined) return true
+    if ((yield* tx.get(readyMarkerKey(keys, key, row), "snapshot")) !== undefined) return true
     const hold = yield* Holds.of(keys).get(tx, [key], "snapshot")
     if (hold?.levels.some((level) => Layout.isSameLevel(level, row))) return true
     // A job with an `order` was due at once, so it has no wake entry.

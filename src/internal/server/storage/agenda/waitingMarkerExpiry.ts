@@ -6,7 +6,8 @@
  *
  * A call sets that alarm when it is deferred, or when it is a priority call and loses its lock. Other calls do not,
  * because the handling of their message clears the marker.
- * A slow scan sets the alarm for any marker that stays nevertheless (`hosting/reconciler.ts`, `storage/agenda/expiry.ts`).
+ * A slow scan sets the alarm for any marker that stays nevertheless (`hosting/reconciler.ts`,
+ * `storage/agenda/expiry.ts`).
  */
 import * as Effect from "effect/Effect"
 import { mapRead } from "../../../base/runtime/eager.ts"
@@ -28,15 +29,15 @@ const readOldest = (tx: Attempt, keys: ServerKeys, limit: number) =>
     }))
 
 /** Returns the time at which the server's oldest marker expires, or `Infinity`. */
-export const nextMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+export const nextWaitingMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
   Effect.map(readOldest(tx, keys, 1), ([oldest]) => oldest?.dueMillis ?? Infinity)
 
 /** Sets the alarm for the marker of a call that was sent at `sentMillis`. */
-export const scheduleMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
+export const scheduleWaitingMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
   ensureExpiryDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
 
 /** Deletes up to `limit` expired markers, and returns the time at which the next one expires, or `Infinity`. */
-export const sweepMarkers = (tx: Attempt, keys: ServerKeys, limit: number): Effect.Effect<number> =>
+export const sweepWaitingMarkers = (tx: Attempt, keys: ServerKeys, limit: number): Effect.Effect<number> =>
   mapRead(readOldest(tx, keys, limit + 1), (markers) => {
     const expired = markers.slice(0, limit).filter(({ dueMillis }) => dueMillis <= tx.timeMillis)
     for (const { key } of expired) tx.clear(key)

@@ -8,8 +8,8 @@ import { Backend, Tenant } from "effect-dgen"
 import { afterAll } from "vitest"
 import { findFoundationDb, whySkipped } from "../../../scripts/foundationDb.mjs"
 import { type FdbModule, importFoundationDb } from "../../../src/internal/backend/foundationdb/fdbModule.ts"
+import { FORMAT_MARKER_TTL_MILLIS } from "../../../src/internal/backend/foundationdb/formatMarkerCache.ts"
 import { make } from "../../../src/internal/backend/foundationdb/layer.ts"
-import { MARKER_TTL_MILLIS } from "../../../src/internal/backend/foundationdb/markerCache.ts"
 import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 import { bytes, commit, get, outcome, put, text, withDriver, write } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
@@ -72,7 +72,7 @@ const fenceTests = (load: () => Promise<FdbModule>, clusterFile?: string) => {
     Effect.gen(function*() {
       const { advance, other, prefix, readOnly } = yield* setup
       yield* retrying(write(other, { op: "clear", key: prefix }))
-      advance(MARKER_TTL_MILLIS + 1)
+      advance(FORMAT_MARKER_TTL_MILLIS + 1)
       assert.strictEqual(yield* outcome(Effect.retry(readOnly, { while: (error) => error.isRetryable })), "Closed")
     }))
 

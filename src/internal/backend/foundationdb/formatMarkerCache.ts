@@ -14,50 +14,59 @@
  */
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { checkMarker } from "../shared/formatMarker.ts"
+import { checkFormatMarker } from "../shared/formatMarker.ts"
 import { allAfterSettled, type FdbModule, type FdbTransaction } from "./fdbModule.ts"
 
 const METADATA_VERSION_KEY = Buffer.from("\xff/metadataVersion", "latin1")
 
-/** The only operand that the client accepts for that key: a placeholder for the versionstamp, and its offset of zero. */
+/**
+ * The only operand that the client accepts for that key: a placeholder for the versionstamp, and its offset of zero.
+ */
 const METADATA_VERSION_OPERAND = new Uint8Array(14)
 
 /**
  * Time after which all markers are forgotten. It bounds the cache's size, and the time for which a tenant is used after
  * other software has deleted it without changing the metadata version.
  */
-export const MARKER_TTL_MILLIS = 1_000
+export const FORMAT_MARKER_TTL_MILLIS = 1_000
 
 /** Makes every process read its markers again once `transaction` has committed. */
 export const changeMetadataVersion = (fdb: FdbModule, transaction: FdbTransaction): void =>
   transaction.atomicOpNative(fdb.MutationType.SetVersionstampedValue, METADATA_VERSION_KEY, METADATA_VERSION_OPERAND)
 
-/** Waits for the read version first. If the cluster refuses one, the client never answers an earlier read of this key. */
+/**
+ * Waits for the read version first. If the cluster refuses one, the client never answers an earlier read of this key.
+ */
 const readMetadataVersion = (snapshot: FdbTransaction): Promise<Uint8Array | undefined> =>
   snapshot.getReadVersion().then(() => snapshot.get(METADATA_VERSION_KEY))
 
 const toText = (version: Uint8Array | undefined): string => version === undefined ? "" : Bytes.toLatin1(version)
 
-export class MarkerCache {
+export class FormatMarkerCache {
   /** The metadata version at which each marker was valid, by the marker's key. Both are latin1 strings. */
   #validAt = new Map<string, string>()
   #expiresAtMillis = -Infinity
 
-  /** Returns the error for a commit in the directory of `markerKey`, unless it exists in this format in `snapshot`. */
-  check(snapshot: FdbTransaction, markerKey: Uint8Array): Promise<BackendError | undefined> {
-    const name = Bytes.toLatin1(markerKey)
+  /**
+   * Returns the error for a commit in the directory of `formatMarkerKey`, unless it exists in this format in
+   * `snapshot`.
+   */
+  check(snapshot: FdbTransaction, formatMarkerKey: Uint8Array): Promise<BackendError | undefined> {
+    const name = Bytes.toLatin1(formatMarkerKey)
     // If the cache expires during the reads, their result goes to the discarded map.
     const validAt = this.#current()
     const metadataVersion = readMetadataVersion(snapshot)
-    const readMarker = () =>
-      allAfterSettled([metadataVersion, snapshot.get(markerKey)]).then(([version, marker]) => {
-        const refusal = checkMarker(marker)
+    const readFormatMarker = () =>
+      allAfterSettled([metadataVersion, snapshot.get(formatMarkerKey)]).then(([version, marker]) => {
+        const refusal = checkFormatMarker(marker)
         if (refusal === undefined) validAt.set(name, toText(version))
         else validAt.delete(name)
         return refusal
       })
-    if (!validAt.has(name)) return readMarker()
-    return metadataVersion.then((version) => this.#current().get(name) === toText(version) ? undefined : readMarker())
+    if (!validAt.has(name)) return readFormatMarker()
+    return metadataVersion.then((version) =>
+      this.#current().get(name) === toText(version) ? undefined : readFormatMarker()
+    )
   }
 
   invalidate(): void {
@@ -68,7 +77,7 @@ export class MarkerCache {
     const nowMillis = performance.now()
     if (nowMillis >= this.#expiresAtMillis) {
       this.#validAt = new Map()
-      this.#expiresAtMillis = nowMillis + MARKER_TTL_MILLIS
+      this.#expiresAtMillis = nowMillis + FORMAT_MARKER_TTL_MILLIS
     }
     return this.#validAt
   }
