@@ -1,5 +1,5 @@
 /** Runs each example, and the commands of each README, in a clean folder. */
-import { spawnSync } from "node:child_process"
+import { execFileSync, spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { assert, beforeEach, describe, it, onTestFinished } from "vitest"
@@ -79,6 +79,16 @@ describe("in a fresh clone", () => {
     const output = markdownBlocks("examples/README.md").find(({ info }) => info === "start")!.code
     const dashboard = output.trim().split("\n").at(-1)!.trim()
     return runCommands(makeClone(newFolder()), ["npm start", `${dashboard} --port 0`])
+  })
+
+  it("installing a clone's dependencies builds nothing, and installing it in another project builds it", () => {
+    const [clone, project] = [newFolder(), newFolder()]
+    fs.cpSync(path.join(root, "scripts"), path.join(clone, "scripts"), { recursive: true })
+    const scripts = { prepare: JSON.parse(read("package.json")).scripts.prepare, build: "echo has built" }
+    fs.writeFileSync(path.join(clone, "package.json"), JSON.stringify({ scripts }))
+    const prepareFrom = (cwd: string) =>
+      execFileSync("npm", ["run", "--silent", "--prefix", clone, "prepare"], { cwd, encoding: "utf8" })
+    assert.deepStrictEqual([prepareFrom(clone), prepareFrom(project)], ["", "has built\n"])
   })
 
   for (const command of [...commands].filter((command) => command !== "npm start")) {
