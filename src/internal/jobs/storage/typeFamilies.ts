@@ -11,10 +11,10 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { JobType } from "../definition/layout.ts"
 
-/** Maximum number of types that one transaction lists. Each takes a round trip. */
+/** Maximum number of types that one transaction lists. */
 const PAGE_TYPES = 50
 
-/** Reads a page of the types that have keys, with one read for each. With `family`, only the types `[family, ...]`. */
+/** Reads a page of the types that have keys. With `family`, only the types `[family, ...]`. */
 export const readTypes = (
   tx: Attempt,
   { family, ...page }: { readonly limit: number; readonly cursor?: string | undefined; readonly family?: string }

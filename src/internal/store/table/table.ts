@@ -25,6 +25,7 @@ import { keyAfter } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import * as Key from "./key.ts"
+import { childAfter, readAhead } from "./readAhead.ts"
 import { Rows, type Shape } from "./rows.ts"
 import type * as Value from "./value.ts"
 
@@ -136,7 +137,7 @@ export class Space<Id, P extends Tuple.Tuple, K extends Tuple.Tuple> {
     )
   }
 
-  /** Lists the instances that have rows, with one snapshot read for each. The last page can be empty. */
+  /** Lists the instances that have rows, with snapshot reads. The last page can be empty. */
   children(tx: Attempt, parent: P, options: ChildrenOptions<K>): Effect.Effect<Page<Child<K>>> {
     const prefix = Tuple.pack(this.elements(parent), tx.prefix)
     const range = options.range ?? Tuple.range(options.within ?? [], prefix)
@@ -144,6 +145,8 @@ export class Space<Id, P extends Tuple.Tuple, K extends Tuple.Tuple> {
     return Effect.gen(function*() {
       const items: Array<Child<K>> = []
       let { begin } = Cursor.narrow(range, prefix, options.cursor)
+      const childOf = childAfter(prefix, columns.length)
+      yield* readAhead(tx, { range: { begin, end: range.end }, limit: options.limit, childOf })
       while (items.length < options.limit) {
         const [row] = yield* tx.getRange(begin, range.end, { limit: 1, snapshot: true })
         if (row === undefined) return { items, cursor: undefined }

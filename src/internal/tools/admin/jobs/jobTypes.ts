@@ -44,6 +44,7 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
+import { ROWS_AT_A_TIME } from "../operation/scan.ts"
 import { type ElementRow, toElementRow } from "../problems/problem.ts"
 
 /** Maximum and default number of schedules in one page. */
@@ -198,7 +199,7 @@ const listJobTypes = Effect.fnUntraced(function*(
   const page = type === undefined
     ? yield* readOwnTypes(tx, cursor, limit)
     : yield* Effect.as(requireJobType(tx, type), { items: [type], cursor: undefined })
-  const items = yield* Effect.forEach(page.items, (type) => readJobTypeRow(tx, type), { concurrency: 8 })
+  const items = yield* Effect.forEach(page.items, (type) => readJobTypeRow(tx, type), { concurrency: ROWS_AT_A_TIME })
   return { items, cursor: page.cursor }
 })
 

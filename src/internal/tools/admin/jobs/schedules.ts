@@ -5,15 +5,18 @@
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
-import type * as Tuple from "../../../../Tuple.ts"
+import * as Tuple from "../../../../Tuple.ts"
 import type { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import type { JobTypeModel } from "../../../jobs/definition/model.ts"
 import * as ScheduleAdmin from "../../../jobs/schedules/admin.ts"
 import { formatTime } from "../../../jobs/schedules/watermark.ts"
 import { Schedules } from "../../../jobs/storage/scheduleRow.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
+import { canReadAhead } from "../../../store/table/readAhead.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { printElement } from "../display/tupleSyntax.ts"
@@ -64,27 +67,30 @@ const readOfType = Effect.fnUntraced(function*(type: Tuple.Element, limit: numbe
 })
 
 /** Maximum number of job types whose schedules one transaction reads. */
-const MAX_TYPES_PER_PAGE = 25
+const MAX_TYPES_PER_PAGE = 100
+
+/** The schedules that are read ahead for each type. */
+const FEW_SCHEDULES = 10
 
 /** The cursor has two parts: its label is the position among the job types, and the rest is that among one type's schedules. */
 const readOfAllTypes = Effect.fnUntraced(function*(limit: number, start?: string): SchedulePage {
   const [label, first] = start ? Cursor.splitLabel(start) : [""]
   if (!Cursor.isCursor(label)) return yield* Pagination.invalidCursor(start)
-  let position = label
-  let within = first
+  const tx = yield* CurrentAttempt
+  const types = yield* readTypes(tx, { limit: MAX_TYPES_PER_PAGE, cursor: label })
+  const read = (type: Tuple.Element, index: number, count: number) =>
+    readOfType(type, count, index === 0 ? first : undefined)
+  // Most types have few schedules, which are then in the cache.
+  if (canReadAhead(tx)) yield* allReads(types.items.map((type, index) => read(type, index, FEW_SCHEDULES)))
   const items: Array<ScheduleRow> = []
-  for (let count = 0; count < MAX_TYPES_PER_PAGE && items.length < limit; count++) {
-    const types: Page<Tuple.Element> = yield* readTypes(yield* CurrentAttempt, { limit: 1, cursor: position })
-    for (const type of types.items) {
-      const page = yield* readOfType(type, limit - items.length, within)
-      items.push(...page.items)
-      if (page.cursor !== undefined) return { items, cursor: Cursor.withLabel(position, page.cursor) }
-    }
-    if (types.cursor === undefined) return { items, cursor: undefined }
-    position = types.cursor
-    within = undefined
+  for (const [index, type] of types.items.entries()) {
+    const position = Bytes.toHex(Tuple.pack([type]))
+    if (items.length >= limit) return { items, cursor: Cursor.withLabel(position) }
+    const page = yield* read(type, index, limit - items.length)
+    items.push(...page.items)
+    if (page.cursor !== undefined) return { items, cursor: Cursor.withLabel(position, page.cursor) }
   }
-  return { items, cursor: Cursor.withLabel(position) }
+  return { items, cursor: types.cursor && Cursor.withLabel(types.cursor) }
 })
 
 interface Schedule extends OfType {

@@ -25,6 +25,21 @@ import { withAttempt } from "../../../store/transaction/service.ts"
 /** Number of transaction attempts before the page size is reduced. */
 const ATTEMPTS_PER_PAGE_SIZE = 2
 
+/**
+ * The number of rows of a page whose details are read at a time. Concurrent reads share their round trips, so a page of the
+ * default size takes as many as one row does.
+ */
+export const ROWS_AT_A_TIME = 100
+
+/**
+ * Returns how many transactions an operation runs at a time. On a remote store they share their round trips. On another, they
+ * would only share the time that each has.
+ */
+export const transactionsAtATime: Effect.Effect<number, never, Tenant> = Effect.map(
+  CurrentTenant,
+  ({ backend }) => backend.isRemote ? 32 : 4
+)
+
 /** Runs one transaction of an operation that owns its transactions. */
 export const runTransaction = <A, E>(body: (tx: Attempt) => Effect.Effect<A, E, Transaction>) =>
   Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, withAttempt(body)))

@@ -29,7 +29,7 @@ import type { InvalidOption } from "../operation/errors.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { adaptively, collect, runTransaction } from "../operation/scan.ts"
+import { adaptively, collect, ROWS_AT_A_TIME, runTransaction, transactionsAtATime } from "../operation/scan.ts"
 import { type ElementRow, toElementRow } from "../problems/problem.ts"
 import { serverPageReader } from "../servers/list.ts"
 import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "./liveness.ts"
@@ -152,10 +152,11 @@ const list = Effect.fnUntraced(function*(
   const page = registry.processes.slice(0, limit)
   const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
   const types = new Map(page.flatMap(workerTypesOf).map((type) => [printElement(type), type])).values()
-  const locks = yield* Effect.forEach(definitions, (name) => readLocks(name), { concurrency: 4 })
-  const leases = yield* Effect.forEach(types, (type) => readLeases(registry, type), { concurrency: 4 })
+  const concurrency = yield* transactionsAtATime
+  const locks = yield* Effect.forEach(definitions, (name) => readLocks(name), { concurrency })
+  const leases = yield* Effect.forEach(types, (type) => readLeases(registry, type), { concurrency })
   const projections = yield* runTransaction((tx) =>
-    Effect.forEach(page, (process) => readProjections(tx, registry, process), { concurrency: 8 })
+    Effect.forEach(page, (process) => readProjections(tx, registry, process), { concurrency: ROWS_AT_A_TIME })
   )
   const items = page.map((process, index): ProcessRow => {
     const workers = workerTypesOf(process)

@@ -19,13 +19,14 @@ import { JobRows } from "../../../jobs/storage/row.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
 import { Heads } from "../../../server/features/outbox/layout.ts"
 import { type Address, serversPrefix } from "../../../server/storage/layout.ts"
+import { childAfter, readAhead } from "../../../store/table/readAhead.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { startOfKey, toStoredKey } from "../../../workflows/storage/executionKeys.ts"
 import { Keys, peekState, States } from "../../../workflows/storage/layout.ts"
 import { parseElement, parseElementArgument, toTuidRow } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
-import { runTransaction } from "../operation/scan.ts"
+import { ROWS_AT_A_TIME, runTransaction, transactionsAtATime } from "../operation/scan.ts"
 import { type ElementRow, formatSubject, type Subject, toElementRow } from "../problems/problem.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
 import { readServerSummary } from "../servers/list.ts"
@@ -56,6 +57,9 @@ type Match = SearchResult["items"][number]
 type JobList = SearchResult["jobLists"][number]
 
 const MAX_NAMES = 500
+
+/** The number of ranges with a match that are read together, so that they share their round trips. */
+const RANGES_AT_A_TIME = 8
 
 /** A table to search, of one definition, job type or workflow. Its store keys are the prefix `parent`, then an id. */
 interface Source {
@@ -93,6 +97,7 @@ const readMatches = Effect.fnUntraced(
     const { begin, end } = prefixRange(id, parent)
     const found: Array<Found> = []
     let position = begin
+    yield* readAhead(tx, { range: { begin, end }, limit, childOf: childAfter(parent, 1) })
     for (let step = 0; step < limit; step++) {
       const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
       if (row === undefined) break
@@ -153,7 +158,9 @@ const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
   const ids = parseIds(text)
   const workflows = types.flatMap((type) => workflowOf(type) ?? [])
   // An idempotency key derives from the payload, so it is not searched if the payload has secret fields.
-  const withKeys = yield* Effect.filter(workflows, (workflow) => mayShowKeys(tx, workflow), { concurrency: 32 })
+  const withKeys = yield* Effect.filter(workflows, (workflow) => mayShowKeys(tx, workflow), {
+    concurrency: ROWS_AT_A_TIME
+  })
   const sources = [
     ...definitions.names.flatMap((name) => serverSources(tx, name, text)),
     // Idempotency keys go first, because the id of an execution is a digest, which a short text can match by chance.
@@ -161,7 +168,9 @@ const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
     ...types.map((type) => jobSource(tx, type, ids))
   ]
   const queries = sources.flatMap((source) => source.ids.map((id) => ({ source, id })))
-  const firsts = yield* Effect.forEach(queries, ({ id, source }) => readMatches(tx, source, id, 1), { concurrency: 32 })
+  const firsts = yield* Effect.forEach(queries, ({ id, source }) => readMatches(tx, source, id, 1), {
+    concurrency: MAX_NAMES
+  })
   return {
     tuids: definitions.names.flatMap((name) => tuidRanges(tx.prefix, name)),
     ranges: queries.flatMap((query, index) => firsts[index]!.map((first) => ({ ...query, first }))),
@@ -200,16 +209,21 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
   for (const { match } of exact) add(match)
   addServers(byElement.equal)
   const jobLists: Array<JobList> = []
-  for (const { first, id, source } of ranges) {
-    if (isDone()) {
-      jobLists.push(...toJobLists(id, first))
-      continue
+  const readRange = ({ id, source }: typeof ranges[number]) =>
+    transact(withAttempt((tx) => readMatches(tx, source, id, limit + 1)))
+  for (const chunk of Arr.chunksOf(ranges, RANGES_AT_A_TIME)) {
+    const results = isDone() ? [] : yield* Effect.forEach(chunk, readRange, { concurrency: "unbounded" })
+    for (const [index, { first, id }] of chunk.entries()) {
+      if (isDone()) {
+        jobLists.push(...toJobLists(id, first))
+        continue
+      }
+      const found = results[index]!
+      for (const { match } of found) add(match)
+      const shown = new Set([...matches.keys()].slice(0, limit))
+      const firstCutOff = found.find(({ match }) => !shown.has(formatSubject(match)))
+      if (firstCutOff !== undefined) jobLists.push(...toJobLists(id, firstCutOff))
     }
-    const found = yield* transact(withAttempt((tx) => readMatches(tx, source, id, limit + 1)))
-    for (const { match } of found) add(match)
-    const shown = new Set([...matches.keys()].slice(0, limit))
-    const firstCutOff = found.find(({ match }) => !shown.has(formatSubject(match)))
-    if (firstCutOff !== undefined) jobLists.push(...toJobLists(id, firstCutOff))
   }
   addServers(byElement.partial)
   const items = [...matches.values()].slice(0, limit)
@@ -246,5 +260,5 @@ export const findMatchesWithStates = Effect.fnUntraced(function*(
 ) {
   const { items, ...result } = yield* findMatches(input, (read) => Tenant.transact(read))
   const read = (match: Match) => runTransaction((tx) => withState(tx, match))
-  return { ...result, items: yield* Effect.forEach(items, read, { concurrency: 8 }) }
+  return { ...result, items: yield* Effect.forEach(items, read, { concurrency: yield* transactionsAtATime }) }
 })

@@ -17,12 +17,13 @@ import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { DeadActions } from "../../../jobs/definition/layout.ts"
-import { decodeIndexTuid, getIndexKeys, shardPrefixes } from "../../../queue/readyIndex.ts"
+import { decodeIndexTuid, getIndexKeys, ServerList, shardPrefixes } from "../../../queue/readyIndex.ts"
 import { DeadIndex } from "../../../queue/spaces.ts"
 import { IndexProblems, readCatalog } from "../../../server/features/indexes/storage.ts"
 import { outboxTuidPrefixes } from "../../../server/features/outbox/purge.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
+import { canReadAhead, childAfter, readAhead } from "../../../store/table/readAhead.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { definitionsPrefix, readManifest } from "../operation/nameLookup.ts"
 
@@ -41,11 +42,44 @@ export type AddressScan = (
   limit: number
 ) => Effect.Effect<AddressBatch>
 
+/** Maximum number of definitions whose servers are read ahead together. */
+const DEFINITIONS_AHEAD = 32
+
+/** Reads ahead the servers that `scanAddresses` will find. `ServerList` names those that have a state, which are most. */
+const readServersAhead = Effect.fnUntraced(
+  function*(tx: Attempt, range: Tuple.KeyRange, prefix: Tuple.Tuple, limit: number) {
+    if (!canReadAhead(tx)) return
+    const root = serversPrefix(tx.prefix)
+    const { names } = yield* readDefinitionNames(tx, DEFINITIONS_AHEAD, range)
+    const readListed = (name: string) => {
+      const [servers, list] = [Tuple.pack([name], root), ServerList.in(tx.prefix, [name]).prefix]
+      const matching = intersect(range, Ranges.nestedSubtree(prefix, servers))
+      if (matching === undefined) return Effect.succeed([])
+      return Effect.map(readIndex(tx, name, list, matching, limit), ({ addresses }) => [{
+        range: matching,
+        expected: addresses.map(({ tuid }) => Tuple.pack([tuid], servers))
+      }])
+    }
+    let wanted = limit
+    const reads: Array<Effect.Effect<unknown>> = []
+    for (const definition of (yield* allReads(names.map(readListed))).flat()) {
+      if (wanted <= 0) break
+      const expected = definition.expected.slice(0, wanted)
+      reads.push(readAhead(tx, { ...definition, expected, limit: wanted, childOf: childAfter(root, 2) }))
+      wanted -= expected.length
+      // To leave a definition, the scan reads the next key.
+      if (wanted > 0) reads.push(firstServer(tx, { begin: definition.range.end, end: range.end }))
+    }
+    yield* allReads(reads)
+  }
+)
+
 /** Scans all servers. Each of at most `limit` steps either reads one server or skips servers that do not match. */
 export const scanAddresses: AddressScan = Effect.fnUntraced(function*(tx, { begin, end }, prefix, limit) {
   const addresses: Array<Address> = []
   let scanned = 0
   let position = begin
+  yield* readServersAhead(tx, { begin, end }, prefix, limit)
   for (let step = 0; step < limit; step++) {
     const found = yield* firstServer(tx, { begin: position, end })
     if (found === undefined) return { addresses, scanned, next: undefined }
@@ -72,6 +106,12 @@ const seekToPrefix = (key: Uint8Array, definitionPrefix: Uint8Array, prefix: Tup
 const min = (a: Uint8Array, b: Uint8Array): Uint8Array => Tuple.compareBytes(a, b) < 0 ? a : b
 
 const max = (a: Uint8Array, b: Uint8Array): Uint8Array => Tuple.compareBytes(a, b) > 0 ? a : b
+
+/** Returns `undefined` if the ranges have no key in common. */
+const intersect = (a: Tuple.KeyRange, b: Tuple.KeyRange): Tuple.KeyRange | undefined => {
+  const [begin, end] = [max(a.begin, b.begin), min(a.end, b.end)]
+  return Tuple.compareBytes(begin, end) < 0 ? { begin, end } : undefined
+}
 
 /** Translates between a position and the key of the same server in an index. */
 const replacePrefix = (key: Uint8Array, from: Uint8Array, to: Uint8Array) => Bytes.concat(to, key.subarray(from.length))
@@ -122,23 +162,41 @@ export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, 
   if (found?.name === undefined) return { addresses: [], scanned: 0, next: found?.next }
   const { name } = found
   const definitionPrefix = Tuple.pack([name], root)
-  const matching = Ranges.nestedSubtree(prefix, definitionPrefix)
-  const range = { begin: max(begin, matching.begin), end: min(end, matching.end) }
+  const range = intersect({ begin, end }, Ranges.nestedSubtree(prefix, definitionPrefix))
   const afterDefinition = Tuple.compareBytes(found.next, end) < 0 ? found.next : undefined
-  if (Tuple.compareBytes(range.begin, range.end) >= 0) return { addresses: [], scanned: 0, next: afterDefinition }
+  if (range === undefined) return { addresses: [], scanned: 0, next: afterDefinition }
   const indexes = getIndexKeys(tx.prefix, name)
   const read = (index: Uint8Array) => readIndex(tx, name, index, range, limit)
-  const sources = (yield* readManifest(tx, name))?.hosted === true
+  const [manifest, catalog, outboxes] = yield* allReads([
+    readManifest(tx, name),
+    readCatalog(tx, name, "snapshot"),
+    outboxTuidPrefixes(tx, name, DeadActions)
+  ])
+  const sources = manifest?.hosted === true
     ? [DeadIndex.prefixOf(indexes), LoadFailures.prefixOf(indexes), ...shardPrefixes(indexes)].map(read)
     : [scanAddresses(tx, range, prefix, limit)]
-  const problems = (yield* readCatalog(tx, name, "snapshot")).map(({ id }) =>
-    IndexProblems.in(tx.prefix, [name, id]).prefix
-  )
-  const others = [...yield* outboxTuidPrefixes(tx, name, DeadActions), ...problems].map(read)
+  const problems = catalog.map(({ id }) => IndexProblems.in(tx.prefix, [name, id]).prefix)
+  const others = [...outboxes, ...problems].map(read)
   const parts = yield* allReads([...sources, ...others])
   const { addresses, next } = mergeSources(parts, definitionPrefix, range.end, limit)
   return { addresses, scanned: addresses.length, next: Tuple.equalsBytes(next, range.end) ? afterDefinition : next }
 })
+
+/**
+ * Reads ahead the indexes of the next definitions. Most are empty, and `scanStuckCandidates` then passes those definitions without
+ * a round trip. Returns the position after them.
+ */
+export const readCandidatesAhead = Effect.fnUntraced(
+  function*(tx: Attempt, range: Tuple.KeyRange, prefix: Tuple.Tuple) {
+    if (!canReadAhead(tx)) return range.end
+    const { isTruncated, names } = yield* readDefinitionNames(tx, DEFINITIONS_AHEAD, range)
+    const ranges = names.flatMap((name) =>
+      intersect(range, Ranges.subtree(Tuple.pack([name], serversPrefix(tx.prefix)))) ?? []
+    )
+    if (ranges.length > 1) yield* allReads(ranges.map((each) => scanStuckCandidates(tx, each, prefix, 1)))
+    return isTruncated ? ranges.at(-1)?.end ?? range.end : range.end
+  }
+)
 
 /** Returns the first distinct addresses that several sources have found in one definition, and the next position. */
 const mergeSources = (
@@ -170,11 +228,22 @@ const definitionAt = (position: Uint8Array, root: Uint8Array) => {
   return typeof name === "string" ? { name, next: Ranges.endOf(definitionPrefix) } : undefined
 }
 
-/** Returns the names of up to `limit` definitions, and whether there are more. */
-export const readDefinitionNames = Effect.fnUntraced(function*(tx: Attempt, limit: number) {
-  const { begin, end } = Ranges.descendants(serversPrefix(tx.prefix))
-  const names: Array<string> = []
-  for (let step = 0, position = begin; step < limit; step++) {
+/** Returns the names of up to `limit` definitions whose servers can lie in a range of positions, and whether there are more. */
+export const readDefinitionNames = Effect.fnUntraced(function*(
+  tx: Attempt,
+  limit: number,
+  { begin, end }: Tuple.KeyRange = Ranges.descendants(serversPrefix(tx.prefix))
+) {
+  const root = serversPrefix(tx.prefix)
+  const current = definitionAt(begin, root)
+  const names: Array<string> = current === undefined ? [] : [current.name]
+  let position = current?.next ?? begin
+  if (Tuple.compareBytes(position, end) >= 0) return { names, isTruncated: false }
+  yield* allReads([root, definitionsPrefix(tx.prefix)].map((prefix) => {
+    const range = { begin: replacePrefix(position, root, prefix), end: Ranges.endOf(prefix) }
+    return readAhead(tx, { range, limit, childOf: childAfter(prefix, 1) })
+  }))
+  for (let step = names.length; step < limit; step++) {
     const found = yield* nextDefinition(tx, { begin: position, end })
     if (found === undefined) return { names, isTruncated: false }
     if (found.name !== undefined) names.push(found.name)

@@ -36,7 +36,7 @@ import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { runTransaction } from "../operation/scan.ts"
+import { ROWS_AT_A_TIME, runTransaction } from "../operation/scan.ts"
 import { type ElementRow, plural, toElementRow } from "../problems/problem.ts"
 import type { ReadOptions } from "./detail.ts"
 
@@ -106,7 +106,9 @@ const listActions = Effect.fnUntraced(function*(
   yield* requireDefinition(tx, definition)
   const { cursor, items } = yield* OutboxAdmin.listStored(definition, { cursor: start, limit, state }, tuid)
   return {
-    items: yield* Effect.forEach(items, (item) => toRow(tx, definition, item, { values, full }), { concurrency: 16 }),
+    items: yield* Effect.forEach(items, (item) => toRow(tx, definition, item, { values, full }), {
+      concurrency: ROWS_AT_A_TIME
+    }),
     cursor
   }
 })

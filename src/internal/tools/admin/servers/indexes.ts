@@ -6,6 +6,7 @@
  * that run those servers, add the existing ones to a new index in a *backfill*. The *catalog* lists a definition's
  * registered indexes. A *mark* (`IndexMarks`) asks the hosts to index one server, or to examine it for a duplicate key.
  */
+import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
@@ -35,6 +36,7 @@ import * as Input from "../operation/input.ts"
 import { type ListOptions, refusedByTarget } from "../operation/listOptions.ts"
 import { failNotAmong, requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
+import { ROWS_AT_A_TIME } from "../operation/scan.ts"
 import { plural } from "../problems/problem.ts"
 import { type Count, countKeys } from "../tenants/stats.ts"
 import { readDefinitionNames } from "./addressScan.ts"
@@ -173,7 +175,9 @@ const describeIndex = (tx: Attempt, definition: string, index: Storage.Registrat
 const readIndexes = Effect.fnUntraced(function*(definition: string) {
   const tx = yield* CurrentAttempt
   const catalog = yield* readDefinitionCatalog(tx, definition)
-  return yield* Effect.forEach(catalog, (index) => describeIndex(tx, definition, index), { concurrency: 8 })
+  return yield* Effect.forEach(catalog, (index) => describeIndex(tx, definition, index), {
+    concurrency: ROWS_AT_A_TIME
+  })
 })
 
 const MAX_DEFINITIONS = 1_000
@@ -186,10 +190,13 @@ const readIndexPage = Effect.fnUntraced(function*(
   if (definition !== undefined) return { items: yield* readIndexes(definition), cursor: undefined }
   const { names } = yield* readDefinitionNames(yield* CurrentAttempt, MAX_DEFINITIONS)
   const items: Array<IndexRow> = []
-  for (const name of names.toSorted().filter((name) => name >= first)) {
-    if (items.length >= limit) return { items, cursor: Bytes.toHex(new TextEncoder().encode(name)) }
+  for (const chunk of Arr.chunksOf(names.toSorted().filter((name) => name >= first), ROWS_AT_A_TIME)) {
     // The name of a definition can be damaged.
-    items.push(...yield* Effect.orElseSucceed(readIndexes(name), () => []))
+    const indexes = yield* allReads(chunk.map((name) => Effect.orElseSucceed(readIndexes(name), () => [])))
+    for (const [index, name] of chunk.entries()) {
+      if (items.length >= limit) return { items, cursor: Bytes.toHex(new TextEncoder().encode(name)) }
+      items.push(...indexes[index]!)
+    }
   }
   return { items, cursor: undefined }
 })

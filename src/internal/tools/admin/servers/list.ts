@@ -29,13 +29,14 @@ import { LoadFailures } from "../../../server/storage/loadFailure.ts"
 import { readFirstDue } from "../../../server/storage/timers/read.ts"
 import { isTime } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CHUNK_BYTES } from "../../../store/transaction/chunks.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
 import { readManifest, requireDefinition, requireServer } from "../operation/nameLookup.ts"
-import type { PageReader, ScanPage } from "../operation/scan.ts"
+import { type PageReader, ROWS_AT_A_TIME, type ScanPage } from "../operation/scan.ts"
 import { DEFAULT_OLDER_THAN_MILLIS, type Problem, type StuckReason } from "../problems/problem.ts"
 import {
   findProblems,
@@ -46,7 +47,7 @@ import {
   readOutbox
 } from "../problems/serverProblems.ts"
 import { readRegistry, serverRoles } from "../processes/liveness.ts"
-import { type AddressBatch, scanAddresses, scanStuckCandidates } from "./addressScan.ts"
+import { type AddressBatch, readCandidatesAhead, scanAddresses, scanStuckCandidates } from "./addressScan.ts"
 
 /**
  * Maximum duration of a page's scan, in milliseconds. On a slow store, a scan that is limited only by count could
@@ -54,8 +55,8 @@ import { type AddressBatch, scanAddresses, scanStuckCandidates } from "./address
  */
 const MAX_SCAN_MILLIS = 2_000
 
-/** Number of servers that are read concurrently. */
-const READ_CONCURRENCY = 16
+/** Maximum number of messages with more than one row that are read at a time. */
+const MAX_LARGE_MESSAGES = 16
 
 /** Maximum number of message bytes read for one page. The scan reads the first message in each server's queue. */
 const MAX_PAGE_BYTES = 5_000_000
@@ -149,17 +150,14 @@ const readFirstDueWithoutAlarm = Effect.fnUntraced(function*(tx: Attempt, keys: 
   return isTime(dueMillis) ? dueMillis : undefined
 })
 
-/** Reads the summary of a server that exists, and the size in bytes of the first message in its queue. */
-export const readServerSummary = Effect.fnUntraced(function*(
-  tx: Attempt,
-  address: Address,
-  olderThanMillis: number = DEFAULT_OLDER_THAN_MILLIS
-) {
+/** Reads the rows of a server's summary. Of the message at the head of its queue, which can have megabytes, it reads only the first. */
+const readStored = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
   const keys = serverKeysFor(tx, address)
   const counter = (key: Uint8Array) => Effect.map(tx.get(key, "snapshot"), Counters.decode)
+  const readFirstRow = tx.getRange(keys.allItems.begin, keys.allItems.end, { limit: 1, snapshot: true })
   const [
     headerBytes,
-    [item],
+    [firstRow],
     enqueued,
     dequeued,
     deadLetters,
@@ -168,10 +166,12 @@ export const readServerSummary = Effect.fnUntraced(function*(
     outbox,
     loadFailure,
     deadAction,
-    indexProblem
+    indexProblem,
+    manifest
   ] = yield* allReads([
     tx.get(keys.header, "snapshot"),
-    Queue.peek(tx, keys, 1),
+    // A server with a message needs the registry, which is read here so that it shares the round trips of the other rows.
+    Effect.tap(readFirstRow, (rows) => rows.length === 0 ? Effect.void : readRegistry(tx)),
     counter(keys.push),
     counter(keys.pop),
     counter(DeadLetterCount.prefixOf(keys)),
@@ -180,10 +180,46 @@ export const readServerSummary = Effect.fnUntraced(function*(
     readOutbox(tx, address),
     LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], "snapshot"),
     readDeadAction(tx, address),
-    readIndexProblem(tx, address)
+    readIndexProblem(tx, address),
+    readManifest(tx, address.name)
   ])
-  const { name, tuid } = address
-  const hosted = (yield* readManifest(tx, name))?.hosted
+  return {
+    address,
+    keys,
+    headerBytes,
+    hasLargeMessage: firstRow !== undefined && firstRow.value.length >= CHUNK_BYTES,
+    enqueued,
+    dequeued,
+    deadLetters,
+    timers,
+    timerDueMillis,
+    outbox,
+    loadFailure,
+    otherProblems: [deadAction, indexProblem].filter((problem) => problem !== undefined),
+    hosted: manifest?.hosted
+  }
+})
+
+type Stored = Effect.Success<ReturnType<typeof readStored>>
+
+/** Reads the summary of a server that exists, and the size in bytes of the first message in its queue. */
+export const readServerSummary = (tx: Attempt, address: Address, olderThanMillis: number = DEFAULT_OLDER_THAN_MILLIS) =>
+  Effect.flatMap(readStored(tx, address), (stored) => summarize(tx, stored, olderThanMillis))
+
+const summarize = Effect.fnUntraced(function*(tx: Attempt, stored: Stored, olderThanMillis: number) {
+  const {
+    address: { name, tuid },
+    deadLetters,
+    dequeued,
+    enqueued,
+    headerBytes,
+    hosted,
+    keys,
+    loadFailure,
+    outbox,
+    timers
+  } = stored
+  const [item] = yield* Queue.peek(tx, keys, 1)
   const { damage, head, header } = decodeRows(keys, headerBytes, item)
   const lock = header?.lock && (yield* readLockInfo(tx, name, header.lock))
   const hasMessages = item !== undefined || Header.countLockedMessages(header) > 0
@@ -200,9 +236,9 @@ export const readServerSummary = Effect.fnUntraced(function*(
     // the server has work, so that key shows that the definition is hosted.
     hosted: hosted ?? (hasMessages && (yield* tx.get(keys.ref.readyKey, "snapshot")) !== undefined),
     outbox,
-    timerDueAt: toOptionalDateTime(timerDueMillis),
+    timerDueAt: toOptionalDateTime(stored.timerDueMillis),
     deadLetters
-  }).concat([deadAction, indexProblem].filter((problem) => problem !== undefined))
+  }).concat(stored.otherProblems)
   const row: ServerRow = {
     definition: name,
     tuid: toTuidRow(tuid),
@@ -259,7 +295,7 @@ export const readServerPage = Effect.fnUntraced(function*(
     : Ranges.nestedSubtree(prefix, Tuple.pack([server], keyPrefix))
   let position: Uint8Array | undefined = Cursor.narrow(range, keyPrefix, options.cursor).begin
   const scan = stuck || options.candidates ? scanStuckCandidates : scanAddresses
-  const summarize = (address: Address) => readServerSummary(tx, address, options.olderThan)
+  let readAheadUntil = scan === scanStuckCandidates ? position : range.end
   const items: Array<ServerRow> = []
   let scanned = 0
   let bytes = 0
@@ -267,15 +303,20 @@ export const readServerPage = Effect.fnUntraced(function*(
   const hasRoom = () => items.length < options.limit && scanned < options.scanLimit && bytes < MAX_PAGE_BYTES
   while (position !== undefined && hasRoom()) {
     if ((yield* Clock.currentTimeMillis) > deadline) break
-    const limit = Math.min(READ_CONCURRENCY, options.limit - items.length, options.scanLimit - scanned)
+    if (Tuple.compareBytes(position, readAheadUntil) >= 0) {
+      readAheadUntil = yield* readCandidatesAhead(tx, { begin: position, end: range.end }, prefix)
+    }
+    const limit = Math.min(tx.pageSize(ROWS_AT_A_TIME), options.limit - items.length, options.scanLimit - scanned)
     const batch: AddressBatch = yield* scan(tx, { begin: position, end: range.end }, prefix, limit)
-    const summaries = yield* Effect.forEach(batch.addresses, summarize, { concurrency: READ_CONCURRENCY })
-    for (const summary of summaries) {
+    const stored = yield* allReads(batch.addresses.map((address) => readStored(tx, address)))
+    const firstLeft = stored.filter(({ hasLargeMessage }) => hasLargeMessage)[MAX_LARGE_MESSAGES]
+    const taken = firstLeft === undefined ? stored : stored.slice(0, stored.indexOf(firstLeft))
+    for (const summary of yield* allReads(taken.map((server) => summarize(tx, server, options.olderThan)))) {
       bytes += summary.bytes
       if (!stuck || summary.row.stuck.length > 0) items.push(summary.row)
     }
-    scanned += batch.scanned
-    position = batch.next
+    scanned += batch.scanned - (stored.length - taken.length)
+    position = firstLeft ? Tuple.pack([firstLeft.address.name, firstLeft.address.tuid], keyPrefix) : batch.next
   }
   return { items, scanned, cursor: position === undefined ? undefined : Cursor.encode(position, keyPrefix) }
 })

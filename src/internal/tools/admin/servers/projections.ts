@@ -10,6 +10,7 @@
  * read model. It can also receive *deletions*, which say that a server was killed. Only the process with its *lease*
  * runs it.
  */
+import * as Arr from "effect/Array"
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -18,8 +19,6 @@ import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
-import { keyAfter } from "../../../base/encoding/singleKey.ts"
-import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { formatProjection } from "../../../server/extensions/projections/cursor.ts"
@@ -171,26 +170,22 @@ const readPage = Effect.fnUntraced(function*(
   if (only !== undefined) yield* requireDefinition(tx, only)
   const prefix = eventsPrefix(tx.prefix)
   const range = Tuple.range(only === undefined ? [] : [only], prefix)
-  let from = Cursor.narrow(range, prefix, options.cursor).begin
-  const items: Array<ProjectionRow> = []
-  for (let scanned = 0; scanned < MAX_DEFINITIONS; scanned++) {
-    // Find the next definition. `found.key` is `[definition]`, and a row's `key` below is `[projection name]`.
-    const [found] = (yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: 1 })).items
-    if (found === undefined) return { items, cursor: undefined }
-    if (found.key === undefined) {
-      from = keyAfter(found.rawKey)
-      continue
-    }
-    const projections = Projections.in(tx.prefix, found.key)
+  const { begin: from } = Cursor.narrow(range, prefix, options.cursor)
+  const definitions = yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: MAX_DEFINITIONS })
+  const readRows = ([definition]: readonly [string]) => {
+    const projections = Projections.in(tx.prefix, [definition])
     const begin = Tuple.compareBytes(from, projections.prefix) > 0 ? from : undefined
-    const rows = yield* projections.range(tx, { begin, limit: limit - items.length + 1, snapshot: true })
-    for (const [index, { key, rawKey, value }] of rows.entries()) {
-      if (items.length === limit || index === limit) return { items, cursor: Cursor.encode(rawKey, prefix) }
-      if (key !== undefined) items.push(yield* toRow(tx, new ProjectionKeys(tx.prefix, found.key[0], key[0]), value))
-    }
-    from = Ranges.endOf(EventSpace.prefix(tx.prefix, found.key))
+    const rows = projections.range(tx, { begin, limit: limit + 1, snapshot: true })
+    return Effect.map(rows, Arr.map((row) => ({ ...row, definition })))
   }
-  return { items, cursor: Cursor.encode(from, prefix) }
+  const rows = (yield* allReads(definitions.items.flatMap(({ key }) => key ? [readRows(key)] : []))).flat()
+  // A row's `key` is `[projection name]`.
+  const items = yield* allReads(
+    rows.slice(0, limit).flatMap(({ definition, key, value }) =>
+      key ? [toRow(tx, new ProjectionKeys(tx.prefix, definition, key[0]), value)] : []
+    )
+  )
+  return { items, cursor: rows.length > limit ? Cursor.encode(rows[limit]!.rawKey, prefix) : definitions.cursor }
 })
 
 const projection = [["definition", Input.definition], [

@@ -3,6 +3,7 @@
  * exists, because opening a misspelt one would create it. A path that is only a prefix of other paths is not a tenant,
  * if the backend can tell the difference.
  */
+import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Stream from "effect/Stream"
@@ -16,6 +17,7 @@ import { printElement } from "../display/tupleSyntax.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
+import { ROWS_AT_A_TIME } from "../operation/scan.ts"
 
 /** Returns whether a tenant exists, or `undefined` if the backend cannot tell. */
 export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | undefined, BackendError, Backend> =>
@@ -26,28 +28,61 @@ export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | und
 
 const compareNames = (a: string, b: string): number => Buffer.compare(Buffer.from(a), Buffer.from(b))
 
+type Directory = Backend["Service"]["directory"]
+
+type Paths = Stream.Stream<ReadonlyArray<string>, BackendError>
+
+/** The children of a path are read together with it if it has at most this many. */
+const FEW_CHILDREN = 4
+
+const readChildNames = (directory: Directory, path: ReadonlyArray<string>) =>
+  Effect.map(directory.list?.(path) ?? Effect.succeed([]), (names) => names.toSorted(compareNames))
+
+/** Reads a path, and returns the stream of its tenant and of those below it. */
+const readSubtree = Effect.fnUntraced(function*(
+  directory: Directory,
+  path: ReadonlyArray<string>
+): Effect.fn.Return<Paths, BackendError> {
+  const [isTenant, names] = yield* Effect.all(
+    [directory.exists?.(path) ?? Effect.succeed(true), readChildNames(directory, path)],
+    { concurrency: 2 }
+  )
+  const below = names.length > FEW_CHILDREN
+    ? streamChildren(directory, path, names)
+    : yield* readChildren(directory, path, names)
+  return isTenant ? Stream.prepend(below, [path]) : below
+})
+
+/** Reads some children of a path concurrently, so that they share their round trips. */
+const readChildren = (
+  directory: Directory,
+  path: ReadonlyArray<string>,
+  names: ReadonlyArray<string>
+): Effect.Effect<Paths, BackendError> =>
+  Effect.map(
+    Effect.forEach(names, (name) => readSubtree(directory, [...path, name]), { concurrency: "unbounded" }),
+    (subtrees) => Stream.flatten(Stream.fromIterable(subtrees))
+  )
+
+const streamChildren = (directory: Directory, path: ReadonlyArray<string>, names: ReadonlyArray<string>): Paths =>
+  Stream.flatMap(
+    Stream.fromIterable(Arr.chunksOf(names, ROWS_AT_A_TIME)),
+    (chunk) => Stream.unwrap(readChildren(directory, path, chunk))
+  )
+
 /** Streams the tenants below `path` depth-first, in name order. Starts after the relative path `after`, if given. */
 const descendants = (
-  directory: Backend["Service"]["directory"],
+  directory: Directory,
   path: ReadonlyArray<string>,
   [after, ...afterRest]: ReadonlyArray<string> = []
-): Stream.Stream<ReadonlyArray<string>, BackendError> =>
-  Stream.flatMap(
-    Stream.fromIterableEffect(
-      Effect.map(directory.list?.(path) ?? Effect.succeed([]), (names) => names.toSorted(compareNames))
-    ),
-    (name) => {
-      const childPath = [...path, name]
-      const order = after === undefined ? 1 : compareNames(name, after)
-      if (order < 0) return Stream.empty
-      if (order === 0) return descendants(directory, childPath, afterRest)
-      const child = Effect.map(
-        directory.exists?.(childPath) ?? Effect.succeed(true),
-        (isTenant) => isTenant ? [childPath] : []
-      )
-      return Stream.concat(Stream.fromIterableEffect(child), Stream.suspend(() => descendants(directory, childPath)))
-    }
-  )
+): Paths =>
+  Stream.unwrap(Effect.map(readChildNames(directory, path), (names) => {
+    if (after === undefined) return streamChildren(directory, path, names)
+    return Stream.concat(
+      names.includes(after) ? descendants(directory, [...path, after], afterRest) : Stream.empty,
+      streamChildren(directory, path, names.filter((name) => compareNames(name, after) > 0))
+    )
+  }))
 
 const tenantNotFound = (path: ReadonlyArray<string>) =>
   Effect.fail(new NameNotFound({ kind: "tenant", missing: printElement(path) }))

@@ -27,6 +27,7 @@ import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
+import { ROWS_AT_A_TIME } from "../operation/scan.ts"
 import { readRegistry, type Registry } from "../processes/liveness.ts"
 import { type DefinitionInfo, toDefinitionInfo } from "../servers/detail.ts"
 
@@ -151,7 +152,7 @@ export const readDefinitions = Effect.fnUntraced(function*(start?: string) {
   ])
   const names = items.flatMap(({ key }) => key ?? [])
   return {
-    items: yield* Effect.forEach(names, (name) => readDefinitionRow(tx, name, hosts), { concurrency: 8 }),
+    items: yield* Effect.forEach(names, (name) => readDefinitionRow(tx, name, hosts), { concurrency: ROWS_AT_A_TIME }),
     cursor
   }
 })

@@ -37,7 +37,7 @@ import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
 import { failNotAmong } from "../operation/nameLookup.ts"
-import { streamRows } from "../operation/scan.ts"
+import { ROWS_AT_A_TIME, streamRows } from "../operation/scan.ts"
 
 /** Maximum number of workflows that an operation on all workflows reads. */
 const MAX_WORKFLOWS = 500
@@ -232,7 +232,10 @@ export const listWorkflows = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Page<WorkflowRow>, InvalidOption, Transaction> {
   const tx = yield* CurrentAttempt
   const { cursor, items } = yield* readNames(tx, limit, options.cursor)
-  return { items: yield* Effect.forEach(items, (name) => readWorkflowRow(tx, name), { concurrency: 4 }), cursor }
+  return {
+    items: yield* Effect.forEach(items, (name) => readWorkflowRow(tx, name), { concurrency: ROWS_AT_A_TIME }),
+    cursor
+  }
 })
 
 // --- executions ---
@@ -348,7 +351,7 @@ export const listExecutions = Effect.fnUntraced(function*(
   const scans = names.flatMap((name) => statuses.map((each) => new StatusScan(tx, name, each, cursor, options)))
   // Each range starts with a share of the rows, so that many workflows do not multiply the rows that are read.
   let batchSize = Math.min(limit + 1, Math.ceil(2 * MAX_EXECUTIONS_PER_PAGE / scans.length) + 1)
-  yield* Effect.forEach(scans, (scan) => scan.fill(batchSize), { concurrency: 32, discard: true })
+  yield* allReads(scans.map((scan) => scan.fill(batchSize)))
   const found: StatusScan["entries"] = []
   while (found.length <= limit) {
     const newest = scanWithNewestEntry(scans)
