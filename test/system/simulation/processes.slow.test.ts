@@ -53,6 +53,57 @@ simulate(
     })
 )
 
+class Feed extends DgenServer.Service<Feed>()("Feed", {
+  hosted: true,
+  state: Schema.Null,
+  events: Schema.Int,
+  messages: { Note: DgenServer.cast() }
+}) {}
+
+const projection = Effect.map(
+  Tenant.transact(Admin.projections.get("Feed", "p")),
+  ({ isActive, status }) => [status, isActive]
+)
+
+simulate("a killed process shows as late, and then its projection as not running", (world) =>
+  Effect.gen(function*() {
+    const lateness = Effect.map(Admin.processes.list(), ({ items }) => items.map(({ isLate }) => isLate))
+    const process = yield* launch(world, "runner", Feed.layerProjection("p", () => Effect.void))
+    for (let seconds = 0; seconds < 200; seconds += 5) {
+      assert.deepStrictEqual(yield* Effect.delay(lateness, "5 seconds"), [undefined])
+    }
+    assert.deepStrictEqual(yield* projection, ["running", true])
+    yield* process.kill
+    assert.deepStrictEqual(yield* Effect.delay(lateness, "80 seconds"), [true])
+    assert.deepStrictEqual(yield* projection, ["process late", true])
+    assert.deepStrictEqual(yield* Effect.delay(projection, "75 seconds"), ["not running", false])
+    assert.isFalse((yield* Admin.processes.list()).items[0]!.projections[0]!.isActive)
+  }))
+
+simulate("a projection whose handler hangs shows as behind", (world) =>
+  Effect.gen(function*() {
+    yield* launch(world, "runner", Feed.layerProjection("p", () => Effect.never))
+    yield* Tenant.transact(Feed.emitTx(1, { tuid: ["a"] }))
+    assert.deepStrictEqual(yield* Effect.delay(projection, "11 seconds"), ["behind", true])
+  }))
+
+simulate(
+  "a job type with work shows that it has no worker, once that has died or the work is overdue",
+  (world) =>
+    Effect.gen(function*() {
+      const lacks = Effect.map(
+        Tenant.transact(Admin.jobs.types()),
+        ({ items }) => items.map(({ hasNoWorker }) => hasNoWorker)
+      )
+      const add = (type: string) => Tenant.transact(Jobs.make(type, { data: Schema.Null }).add("a", null))
+      yield* (yield* launch(world, "killed", worker)).kill
+      yield* Effect.sleep("150 seconds")
+      yield* Effect.andThen(add("mail"), add("report"))
+      assert.deepStrictEqual(yield* Effect.delay(lacks, "1 second"), [true, undefined])
+      assert.deepStrictEqual(yield* Effect.delay(lacks, "1 minute"), [true, true])
+    })
+)
+
 simulate(
   "a host shows as not alive once its peers take over, and as alive when it resumes",
   (world) =>

@@ -1,7 +1,7 @@
 /** Tests the input that `authorize` receives, and that a denied request reveals and changes nothing. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Layer, Logger, Result, Schema } from "effect"
-import { MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, type Dashboard, MemoryBackend, Tenant } from "effect-dgen"
 import { setImmediate } from "node:timers/promises"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { QUERIES } from "../../../src/internal/tools/dashboard/endpoints.ts"
@@ -72,6 +72,32 @@ describe("dashboard authorization", () => {
         assert.strictEqual((yield* fetchApp(`/dgen/${path}`)).status, 200, path)
         assert.deepStrictEqual(seen.splice(0), [[false, undefined]], path)
       }
+    })
+  )
+
+  const permissionsOf = Effect.fnUntraced(function*(options: Dashboard.Options<unknown, never>) {
+    const fetchApp = yield* mountDashboard(options)
+    const response = yield* fetchApp("/dgen/api/permissions", { method: "POST", headers: MUTATION_HEADERS, body: {} })
+    return response.ok
+      ? (yield* Effect.promise(() => response.json()) as Effect.Effect<any>).operations
+      : response.status
+  })
+
+  test(
+    "the permissions are the writes for which authorize returns true, and asking for them leaves no audit record",
+    Effect.gen(function*() {
+      const identify = () => Effect.succeed("sam")
+      const forWrites = (rule: (access: any) => Effect.Effect<any, unknown>) =>
+        permissionsOf({ identify, authorize: (access) => access.isWrite ? rule(access) : Effect.succeed(true) })
+      assert.deepStrictEqual(yield* forWrites(({ operation }) => Effect.succeed(operation === "jobs.pause")), [
+        "jobs.pause"
+      ])
+      assert.deepStrictEqual(yield* forWrites(() => Effect.succeed("yes")), [])
+      assert.deepStrictEqual(yield* forWrites(() => Effect.fail("the sessions are down")), [])
+      assert.deepStrictEqual(yield* forWrites(({ definition }) => Effect.succeed(definition !== "Payroll")), [])
+      assert.deepStrictEqual(yield* permissionsOf({ authorize: () => Effect.succeed(true), readOnly: true }), [])
+      assert.strictEqual(yield* permissionsOf({ authorize: ({ isWrite }) => Effect.succeed(isWrite) }), 401)
+      assert.deepStrictEqual((yield* Tenant.transact(Admin.audit.list())).items, [])
     })
   )
 

@@ -8,7 +8,7 @@ import { MemoryBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
-import { type BrowserContext, chromium, type Page } from "playwright-core"
+import { type BrowserContext, type BrowserContextOptions, chromium, type Page } from "playwright-core"
 import { afterAll, beforeAll } from "vitest"
 import { findChromium, whyNoBrowser } from "../../../scripts/chromium.mjs"
 import { type DashboardTestServices, serve, type ServeOptions } from "./support.ts"
@@ -91,15 +91,20 @@ const newPageIn = (owner: BrowserContext) =>
 
 export const newPage = Effect.suspend(() => newPageIn(context!))
 
+const newPageInContext = (options: BrowserContextOptions) =>
+  Effect.acquireRelease(
+    browse(async () => {
+      const isolated = await context!.browser()!.newContext({ viewport: VIEWPORT, ...options })
+      isolated.setDefaultTimeout(ACTION_TIMEOUT_MILLIS)
+      return isolated
+    }),
+    (isolated) => browse(() => isolated.close())
+  ).pipe(Effect.flatMap(newPageIn))
+
 /** A page in its own browser context. `page.clock` needs one, because it changes the clock of the whole context for good. */
-export const newIsolatedPage = Effect.acquireRelease(
-  browse(async () => {
-    const isolated = await context!.browser()!.newContext({ viewport: VIEWPORT })
-    isolated.setDefaultTimeout(ACTION_TIMEOUT_MILLIS)
-    return isolated
-  }),
-  (isolated) => browse(() => isolated.close())
-).pipe(Effect.flatMap(newPageIn))
+export const newIsolatedPage = newPageInContext({})
+
+export const newPageInZone = (timezoneId: string) => newPageInContext({ timezoneId })
 
 /** Returns an expression that opens a route, and resolves once its view has replaced the previous one. */
 export const changeRoute = (route: string): string =>

@@ -35,10 +35,4 @@ export const formatDuration = (millis: number): string => {
 export const formatAgo = (time: DateTime.Utc | undefined, now: number): string =>
   time === undefined ? "" : `${formatAge(time, now)} ago`
 
-/** Says whether a job type or a workflow can start work. */
-export const formatTypeStatus = (row: { readonly isPaused: boolean; readonly isTenantPaused?: true }): string => {
-  if (row.isPaused) return "paused"
-  return row.isTenantPaused ? "tenant paused" : "active"
-}
-
 export const firstLine = (text: string | undefined): string | undefined => text?.split("\n", 1)[0]

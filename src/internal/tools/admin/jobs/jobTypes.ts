@@ -38,14 +38,16 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type LimitsRow, toLimitsRow } from "../concurrencyKeys/limitFormat.ts"
-import { formatOverdue, formatTypeStatus } from "../display/format.ts"
+import { formatOverdue } from "../display/format.ts"
+import { formatTypeStatus } from "../display/status.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { ROWS_AT_A_TIME } from "../operation/scan.ts"
-import { type ElementRow, toElementRow } from "../problems/problem.ts"
+import { DEFAULT_OLDER_THAN_MILLIS, type ElementRow, toElementRow } from "../problems/problem.ts"
+import { readRegistry } from "../processes/liveness.ts"
 
 /** Maximum and default number of schedules in one page. */
 export const MAX_SCHEDULES_PER_PAGE = 1_000
@@ -68,6 +70,8 @@ export interface JobTypeRow {
   readonly isPaused: boolean
   /** Present while the tenant is paused. No job starts then, even if the type itself is not paused. */
   readonly isTenantPaused?: true
+  /** Present if no live process has a worker, and either its workers have died while it has work, or a job is a minute overdue. */
+  readonly hasNoWorker?: true
   /** The limits that `setLimits` has stored for the whole type, if there are any. */
   readonly limits?: LimitsRow
   /** The earliest due time among the first pending jobs of each priority, in a sample of the keys that no limit holds. */
@@ -135,6 +139,16 @@ export const withTypeOfJob = <A, E>(
   use: (model: JobTypeModel) => Effect.Effect<A, E, Transaction>
 ) => Effect.catch(use(makeAdminModel(type)), (error) => withExistingType(type, () => Effect.fail(error)))
 
+/** A process can run jobs without a worker, through `accept`, so it is not enough that the registry lists none. */
+const lacksWorker = Effect.fnUntraced(
+  function*(tx: Attempt, type: Tuple.Element, { due, running }: Listing.Counts, oldestDueMillis: number) {
+    if (due + running === 0) return false
+    const registry = yield* readRegistry(tx)
+    const isOverdue = running === 0 && tx.timeMillis - oldestDueMillis >= DEFAULT_OLDER_THAN_MILLIS
+    return isOverdue ? registry.lacks(["worker", type]) : registry.hasLost(["worker", type])
+  }
+)
+
 /** Reads the counts and settings of one job type. */
 export const readJobTypeRow = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -165,6 +179,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
     runs,
     isPaused,
     ...isTenantPaused && { isTenantPaused },
+    ...(yield* lacksWorker(tx, type, counts, oldestDueAt)) && { hasNoWorker: true },
     ...limits.text !== "" && { limits },
     oldestDueAt: oldestDueAt === Infinity ? undefined : toDateTime(oldestDueAt),
     schedules: schedules.filter(isIntact).length,

@@ -10,7 +10,7 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { LIVENESS_MILLIS, ROLE_EXPIRY_MILLIS } from "../../../store/processes/backendHeartbeat.ts"
+import { LIVENESS_MILLIS, RENEWAL_MILLIS, ROLE_EXPIRY_MILLIS } from "../../../store/processes/backendHeartbeat.ts"
 import { readRegistered } from "../../../store/processes/processRecord.ts"
 import { type ProcessRecord, Roles } from "../../../store/processes/processTables.ts"
 import type { Role } from "../../../store/processes/registry.ts"
@@ -35,6 +35,8 @@ export interface ProcessRef {
    * that shuts down cleanly is removed at once.
    */
   readonly isAlive: boolean
+  /** Present while a process still counts as alive, but has sent no heartbeat for 75 seconds. It may have crashed or frozen. */
+  readonly isLate?: true
 }
 
 export interface RegisteredProcess {
@@ -47,6 +49,9 @@ export interface RegisteredProcess {
 
 /** Length of the id of a backend instance, with which the ids of its layers, transactions and tokens begin. */
 const BACKEND_ID_BYTES = 16
+
+/** The age at which a heartbeat is late. It allows for a slow commit and for clock skew. */
+const LATE_MILLIS = RENEWAL_MILLIS + 15_000
 
 /** The entry that a peer adds to the roles of a process that it takes for dead. */
 const FAILED = printElement(["failed"])
@@ -64,6 +69,11 @@ export class Registry {
   /** Returns whether it is certain that no live process has any of the roles. */
   lacks(...roles: ReadonlyArray<Role>): boolean {
     return this.next === undefined && this.#withRole(roles).every(({ ref }) => !ref.isAlive)
+  }
+
+  /** Returns whether a process has had the role, and all that had it have died. */
+  hasLost(role: Role): boolean {
+    return this.lacks(role) && this.#withRole([role]).length > 0
   }
 
   /**
@@ -100,7 +110,8 @@ export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: U
     const ageMillis = tx.timeMillis - entry.renewedMillis
     const isAlive = ageMillis < LIVENESS_MILLIS && !roles.has(FAILED)
     const key = Roles.in(tx.prefix, []).pack([instance])
-    return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive } }]
+    const lateness = isAlive && ageMillis >= LATE_MILLIS && { isLate: true as const }
+    return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive, ...lateness } }]
   })
   // A live process deletes the roles of long-dead ones only when its tenant has commits, so hide those that remain.
   const isRecent = ({ entry }: RegisteredProcess) => tx.timeMillis - entry.renewedMillis <= ROLE_EXPIRY_MILLIS

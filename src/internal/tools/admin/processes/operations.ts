@@ -22,6 +22,7 @@ import { registryPrefix } from "../../../store/tenant/layout.ts"
 import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatAge } from "../display/format.ts"
+import { formatLiveness } from "../display/status.ts"
 import { parseElementArgument, printElement, type Tuid } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
 import { type JobRow, toJobServers } from "../jobs/operations.ts"
@@ -51,7 +52,7 @@ export interface ProcessRow extends ProcessRef {
   /** The job types that it has workers for, including those of durable actions. */
   readonly jobTypes: ReadonlyArray<ElementRow>
   readonly workflows: ReadonlyArray<string>
-  /** `isActive` is whether the process has the projection's lease. */
+  /** `isActive` is whether the process is alive and has the projection's lease. */
   readonly projections: ReadonlyArray<
     { readonly definition: string; readonly name: string; readonly isActive: boolean }
   >
@@ -131,7 +132,11 @@ const readProjections = (tx: Attempt, registry: Registry, process: RegisteredPro
     return Effect.map(Projections.in(tx.prefix, [definition]).get(tx, [name], "snapshot"), (row) => {
       const lease = row?.lease
       const owner = lease && registry.findOwner(lease.owner, Infinity, ["projection", definition, name])
-      return { definition: sanitizeText(definition), name: sanitizeText(name), isActive: owner?.id === process.ref.id }
+      return {
+        definition: sanitizeText(definition),
+        name: sanitizeText(name),
+        isActive: owner?.id === process.ref.id && owner.isAlive
+      }
     })
   }, { concurrency: 16 })
 
@@ -195,14 +200,19 @@ export const processOperations = {
     ownsTransactions: true,
     run: list,
     columns: (row, now) => ({
-      process: `${row.name}  ${row.isAlive ? "alive" : "NOT ALIVE"}, started ${formatAge(row.startedAt, now)} ago, ` +
+      process:
+        `${row.name}  ${row.isAlive && !row.isLate ? "alive" : formatLiveness(row).toUpperCase()}, started ${
+          formatAge(row.startedAt, now)
+        } ago, ` +
         `last heartbeat ${formatAge(row.heartbeatAt, now)} ago`,
       hosts: row.hosts.join(", "),
       started: row.started.join(", "),
       jobs: row.jobTypes.map(({ text }) => text).join(", "),
       workflows: row.workflows.join(", "),
       projections: row.projections
-        .map(({ definition, isActive, name }) => `${name} of ${definition} (${isActive ? "active" : "standby"})`)
+        .map(({ definition, isActive, name }) =>
+          `${name} of ${definition}${row.isAlive ? ` (${isActive ? "active" : "standby"})` : ""}`
+        )
         .join(", "),
       locks: row.locks
         .map((lock) => `${lock.definition} ${lock.tuid.text}: ${lock.tag}, for ${formatAge(lock.acquiredAt, now)}`)

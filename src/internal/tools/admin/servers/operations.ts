@@ -2,6 +2,7 @@
  * Declares the admin operations on servers and their dead letters. The functions of `Admin`, the CLI commands and the
  * dashboard's endpoints are all derived from these declarations.
  */
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
@@ -12,7 +13,7 @@ import { clearDroppedCasts } from "../../../server/storage/idempotency/droppedCa
 import { isTimerId } from "../../../server/storage/timers/options.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
-import { firstLine, formatAge, formatAgo, formatDuration } from "../display/format.ts"
+import { firstLine, formatAge, formatAgo } from "../display/format.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
@@ -68,7 +69,9 @@ const sent = (syntax: Input.Syntax, description: string) =>
   Input.asPrivate(Input.fromValidator<any>(() => undefined, syntax, description))
 
 const formatRecurrence = (recurrence: NonNullable<ServerDetail.TimerRow["recurrence"]>): string =>
-  "cron" in recurrence ? `${recurrence.cron} ${recurrence.timeZone}` : `every ${formatDuration(recurrence.everyMillis)}`
+  "cron" in recurrence
+    ? `${recurrence.cron} ${recurrence.timeZone}`
+    : `every ${Duration.format(Duration.millis(recurrence.everyMillis))}`
 
 export const serverOperations = {
   list: Operation.list("servers.list", {

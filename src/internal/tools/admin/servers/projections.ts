@@ -34,6 +34,7 @@ import {
   Projections,
   readTrimmedPosition
 } from "../../../server/features/events/projectionRows.ts"
+import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, formatDuration } from "../display/format.ts"
@@ -44,6 +45,7 @@ import * as Input from "../operation/input.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { requireDefinition, suggestNames } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
+import { type ProcessRef, readRegistry } from "../processes/liveness.ts"
 import { type Count, MAX_COUNT, toCount } from "../tenants/stats.ts"
 
 /** Maximum number of definitions that one page searches for projections. */
@@ -57,7 +59,18 @@ const MAX_DEFINITIONS = 100
 export interface ProjectionRow {
   readonly definition: string
   readonly name: string
-  /** Whether a process has the lease. The lease of a crashed process remains until another process takes over. */
+  /**
+   * The first of these that applies:
+   *
+   * - `failing`: it has a `lastError`.
+   * - `tenant paused`: the tenant is paused.
+   * - `not running`: no live process has its lease.
+   * - `process late`: the process that has the lease has missed a heartbeat, and may have crashed.
+   * - `behind`: an event has waited for 10 seconds or more. The handler hangs or is slow, or its process has just crashed.
+   * - `running`: none of these.
+   */
+  readonly status: "failing" | "tenant paused" | "not running" | "process late" | "behind" | "running"
+  /** Whether a live process has the lease. */
   readonly isActive: boolean
   /** The events and deletions that the projection has not consumed, including the events of killed servers that await deletion. */
   readonly pending: Count
@@ -133,20 +146,40 @@ export interface ProjectionAdmin {
 
 const DAMAGE = { message: "the cursor is damaged. Reset or remove the projection", attempts: 0, hasStopped: true }
 
+const BEHIND_MILLIS = 10_000
+
+const toStatus = (
+  { isActive, lagMillis, lastError }: Omit<ProjectionRow, "status">,
+  owner: ProcessRef | undefined,
+  isTenantPaused: boolean
+): ProjectionRow["status"] => {
+  if (lastError !== undefined) return "failing"
+  if (isTenantPaused) return "tenant paused"
+  if (!isActive) return "not running"
+  if (owner?.isLate) return "process late"
+  return lagMillis >= BEHIND_MILLIS ? "behind" : "running"
+}
+
 /** Describes a projection. `stored` is `undefined` if its row is damaged. */
 const toRow = Effect.fnUntraced(
   function*(tx: Attempt, keys: ProjectionKeys, stored: StoredRow | undefined): Effect.fn.Return<ProjectionRow> {
     const { failure, lease, origin, position } = stored ??
       { ...INITIAL_ROW, failure: { ...DAMAGE, timeMillis: tx.timeMillis } }
-    const [{ count, oldestMillis }, trimmed, event] = yield* allReads([
+    const [{ count, oldestMillis }, trimmed, event, registry, isTenantPaused] = yield* allReads([
       readBacklog(tx, keys, position, MAX_COUNT + 1),
       readTrimmedPosition(tx, keys.events, "snapshot"),
-      readIsolated(tx, keys, stored)
+      readIsolated(tx, keys, stored),
+      readRegistry(tx),
+      isPausedIn(tx)
     ])
-    return {
+    // The lease of a crashed process remains until another process takes over.
+    const role = ["projection", keys.events.name, keys.name] as const
+    const owner = lease === null ? undefined : registry.findOwner(lease.owner, Infinity, role)
+    const row: Omit<ProjectionRow, "status"> = {
       definition: keys.events.name,
       name: keys.name,
-      isActive: lease !== null,
+      // If only a part of the registry was read, an owner that is not in it may be alive.
+      isActive: lease !== null && (owner?.isAlive ?? registry.next !== undefined),
       pending: toCount(count),
       oldestPendingAt: toOptionalDateTime(oldestMillis),
       lagMillis: oldestMillis === undefined ? 0 : Math.max(0, tx.timeMillis - oldestMillis),
@@ -160,6 +193,7 @@ const toRow = Effect.fnUntraced(
         event: event && { tuid: toTuidRow(event.log.tuid), cursor: encodeCursor(event), isDeletion: event.isDeletion }
       }
     }
+    return { ...row, status: toStatus(row, owner, isTenantPaused) }
   }
 )
 
@@ -260,6 +294,7 @@ export const projectionOperations = {
       RUNNING: row.isActive,
       PENDING: row.pending,
       LAG: row.pending.count === 0 ? "" : formatDuration(row.lagMillis),
+      STATUS: row.status,
       "FAILED ATTEMPTS": row.lastError?.attempts,
       SERVER: row.lastError?.event?.tuid,
       EVENT: row.lastError?.event?.cursor,

@@ -73,6 +73,8 @@ export interface WorkflowRow {
   readonly isPaused: boolean
   /** Present while the tenant is paused. No run starts then, even if the workflow itself is not paused. */
   readonly isTenantPaused?: true
+  /** Present if no live process runs it, and either those that did have died while it has work, or a run is a minute overdue. */
+  readonly hasNoWorker?: true
   /** The limits that `setLimits` has stored for the whole workflow, if there are any. */
   readonly limits?: LimitsRow
 }
@@ -216,12 +218,13 @@ const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow, 
   Effect.zipWith(
     countExecutions(genericJobScope(tx, jobTypeOf(name))),
     readJobTypeRow(tx, jobTypeOf(name)),
-    (counts, { isPaused, isTenantPaused, limits, oldestDueAt }) => ({
+    (counts, { hasNoWorker, isPaused, isTenantPaused, limits, oldestDueAt }) => ({
       name,
       counts,
       oldestDueAt,
       isPaused,
       ...isTenantPaused && { isTenantPaused },
+      ...hasNoWorker && { hasNoWorker },
       ...limits && { limits }
     }),
     { concurrent: true }

@@ -7,6 +7,7 @@ import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { formatAge, formatAgo, formatTime } from "../../admin/display/format.ts"
+import { formatLiveness } from "../../admin/display/status.ts"
 import { plural } from "../../admin/problems/problem.ts"
 import type { ServerDetail } from "../../admin/servers/detail.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
@@ -53,7 +54,11 @@ const detailFields = (detail: ServerDetail, now: number): ReadonlyArray<Field> =
     ["queued", `${detail.queueLength}${oldestAt ? `, oldest sent ${formatAgo(oldestAt, now)}` : ""}`],
     ["lock", lock ? `${held}, ${plural(lock.attempts ?? 0, "failed attempt")}` : "free"],
     ["locked", locked && `${locked.tag} ${locked.id} ${formatValueInline(locked.payload)}`],
-    ["held by", lock?.process && `${lock.process.name}${lock.process.isAlive ? "" : " (not alive)"}`],
+    [
+      "held by",
+      lock?.process &&
+      `${lock.process.name}${lock.process.isAlive && !lock.process.isLate ? "" : ` (${formatLiveness(lock.process)})`}`
+    ],
     ["actions", `${detail.pendingActions} pending`],
     ["dead letters", detail.deadLetters],
     ["timers", `${detail.timers}${alarmAt ? `, next alarm at ${formatTime(alarmAt)}` : ""}`],

@@ -1,5 +1,6 @@
 // Links to the dashboard's pages of servers, jobs and the other objects of a tenant, so that all views name them alike.
 // A `Subject` is any such object, as a problem or a search result refers to it.
+import { formatLiveness } from "../../admin/display/status.ts"
 import type { Subject } from "../../admin/problems/problem.ts"
 import type { ProcessRef } from "../../admin/processes/liveness.ts"
 import { Badge } from "./components.tsx"
@@ -48,10 +49,16 @@ export const toJobRef = ({ id, type }: Readonly<Record<keyof JobRef, { readonly 
 
 export const jobUrl = ({ id, type }: JobRef): string => routeUrl("job", { type, id })
 
+const LIVENESS_TONES = { "alive": "good", "late": "warn", "not alive": "bad" } as const
+
+export const Liveness = ({ process }: { readonly process: ProcessRef }) => (
+  <Badge tone={LIVENESS_TONES[formatLiveness(process)]}>{formatLiveness(process)}</Badge>
+)
+
 export const ProcessLink = ({ process }: { readonly process: ProcessRef }) => (
   <>
     <a class="mono" href={routeUrl("processes")}>{process.name}</a>
-    {process.isAlive ? null : [" ", <Badge key="badge" tone="bad">not alive</Badge>]}
+    {formatLiveness(process) !== "alive" && [" ", <Liveness key="badge" process={process} />]}
   </>
 )
 

@@ -2,11 +2,11 @@
 // it, and each count links to its jobs.
 import type { JobState } from "../../../../../Jobs.ts"
 import { formatJobState } from "../../../admin/display/jobState.ts"
+import { formatTypeStatus } from "../../../admin/display/status.ts"
 import type { Row } from "../api.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"
 import { exact } from "../format.ts"
 import { jobTypeName } from "../links.tsx"
-import { UnlessTenantPaused } from "../pauseBanner.tsx"
 import { routeUrl } from "../route.ts"
 
 export type JobTypeRow = Omit<Row<"jobs.types">, "oldestDueAt">
@@ -33,14 +33,14 @@ export const StateBadge = (
   { isCancelled, state }: { readonly state: JobState; readonly isCancelled: boolean | undefined }
 ) => <Badge tone={isCancelled ? "plain" : TONES[state]}>{formatJobState(state, isCancelled)}</Badge>
 
-/** Whether a job type or a workflow is paused, and its stored limits. */
-export const TypeStatus = ({ isPaused, limits }: Pick<JobTypeRow, "isPaused" | "limits">) => (
+const STATUS_TONES = { "active": "good", "paused": "warn", "tenant paused": "warn", "no worker": "bad" } as const
+
+/** Whether a job type or a workflow can start work, and its stored limits. */
+export const TypeStatus = (
+  { limits, ...row }: Pick<JobTypeRow, "isPaused" | "isTenantPaused" | "hasNoWorker" | "limits">
+) => (
   <span class="badges">
-    {isPaused ? <Badge tone="warn">paused</Badge> : (
-      <UnlessTenantPaused>
-        <Badge tone="good">active</Badge>
-      </UnlessTenantPaused>
-    )}
+    <Badge tone={STATUS_TONES[formatTypeStatus(row)]}>{formatTypeStatus(row)}</Badge>
     {limits && <Badge tone="plain">{limits.text}</Badge>}
   </span>
 )

@@ -1,8 +1,8 @@
 // The processes that use the tenant: whether they are alive, what they run, and which locks and leases they hold.
 import type { ComponentChildren } from "preact"
 import { type Row, useOperation } from "../api.ts"
-import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime } from "../components.tsx"
-import { jobTypeName, jobUrl, ServerLink, SubjectLink, toJobRef, WORKFLOW_FAMILY } from "../links.tsx"
+import { Age, Card, Loaded, Page, Pager, RelativeTime } from "../components.tsx"
+import { jobTypeName, jobUrl, Liveness, ServerLink, SubjectLink, toJobRef, WORKFLOW_FAMILY } from "../links.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 
 const MAX_PROCESSES = 25
@@ -36,10 +36,8 @@ const Process = ({ now, row }: { readonly row: Row<"processes.list">; readonly n
       title={row.name}
       note={
         <>
-          <Badge tone={row.isAlive ? "good" : "bad"}>{row.isAlive ? "alive" : "not alive"}</Badge> started{" "}
-          <RelativeTime at={row.startedAt} now={now} />, last heartbeat <RelativeTime at={row.heartbeatAt} now={now} />
-          {" "}
-          · <span class="mono">{row.id.slice(0, 8)}</span>
+          <Liveness process={row} /> started <RelativeTime at={row.startedAt} now={now} />, last heartbeat{" "}
+          <RelativeTime at={row.heartbeatAt} now={now} /> · <span class="mono">{row.id.slice(0, 8)}</span>
         </>
       }
     >

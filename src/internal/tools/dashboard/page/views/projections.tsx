@@ -1,10 +1,9 @@
 // The dashboard's view of projections, with their lag and last error. A failing event blocks its projection, so an
 // operator can retry or skip it, and also reset or remove the projection.
 import { type Row, useOperation } from "../api.ts"
-import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
+import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { boundedCount, plural } from "../format.ts"
 import { ACTIONS_COLUMN, MutationButton, type SetFields } from "../mutationButton.tsx"
-import { UnlessTenantPaused } from "../pauseBanner.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 
@@ -35,7 +34,7 @@ export const Projections = ({ route: { params } }: ViewProps) => (
               key: JSON.stringify([row.definition, row.name]),
               cells: [
                 <Name key="name" row={row} now={now} />,
-                <Status key="status" row={row} />,
+                <Badge key="status" tone={TONES[row.status]}>{row.status}</Badge>,
                 boundedCount(row.pending),
                 <Age key="lag" at={row.oldestPendingAt} now={now} />,
                 <Buttons key="actions" row={row} />
@@ -76,13 +75,13 @@ const Name = (
   </>
 )
 
-const Status = ({ row }: { readonly row: ProjectionRow }) => {
-  if (row.lastError !== undefined) return <Badge tone="bad">failing</Badge>
-  return (
-    <UnlessTenantPaused>
-      {row.isActive ? <Badge tone="good">running</Badge> : <Badge tone="warn">not running</Badge>}
-    </UnlessTenantPaused>
-  )
+const TONES: Readonly<Record<ProjectionRow["status"], Tone>> = {
+  "failing": "bad",
+  "tenant paused": "warn",
+  "not running": "warn",
+  "process late": "warn",
+  "behind": "warn",
+  "running": "good"
 }
 
 /** The dialog cannot be confirmed until the box is checked. */
