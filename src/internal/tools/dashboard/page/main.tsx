@@ -61,7 +61,7 @@ const App = () => {
           ? failed && <Loading failed={failed} />
           : (
             <AllowedOperations.Provider value={allowed}>
-              <WithPauseBanner>
+              <WithPauseBanner tenant={data.tenant.join(" / ")}>
                 <Notice />
                 <view.component route={route} />
               </WithPauseBanner>

@@ -16,14 +16,16 @@ export const UnlessTenantPaused = ({ children }: { readonly children: ComponentC
   return isPaused ? <Badge tone="warn">tenant paused</Badge> : <>{children}</>
 }
 
-export const WithPauseBanner = ({ children }: { readonly children: ComponentChildren }) => (
+export const WithPauseBanner = (
+  { children, tenant }: { readonly tenant: string; readonly children: ComponentChildren }
+) => (
   <IsTenantPaused.Provider value={usePolled<PauseStatus>("pause").data?.isPaused}>
-    <PauseBanner />
+    <PauseBanner tenant={tenant} />
     {children}
   </IsTenantPaused.Provider>
 )
 
-const PauseBanner = () =>
+const PauseBanner = ({ tenant }: { readonly tenant: string }) =>
   useContext(IsTenantPaused)
     ? (
       <p class="problem" role="alert">
@@ -32,7 +34,8 @@ const PauseBanner = () =>
           tone="primary"
           verb="Resume"
           object="the tenant"
-          question="Resume this tenant?"
+          question={`Resume the tenant ${tenant}?`}
+          successText={`Resumed the tenant ${tenant}.`}
           body={{ operation: "tenants.resume" }}
         >
           All processes will start the work that has become due, including its side effects.
