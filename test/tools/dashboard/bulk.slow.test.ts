@@ -119,7 +119,7 @@ test(
   Effect.gen(function*() {
     const { held, result } = yield* removeHalfway
     yield* held.release
-    assert.deepInclude(yield* result, { status: 200, message: `Removed 300 jobs of type "letters".` })
+    assert.deepInclude(yield* result, { status: 200, message: `Removed 300 jobs of type "mails".` })
   })
 )
 
