@@ -225,10 +225,10 @@ const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: Jo
   const jobs = `the ${state} jobs of ${jobTypeName(type)}${prefix === undefined ? "" : ` with the prefix ${prefix}`}`
   const subject = (
     <>
-      The jobs of type <code>{jobTypeName(type)}</code> that are {state} now
+      The present {state} jobs of type <code>{jobTypeName(type)}</code>
       {prefix !== undefined && (
         <>
-          {" "}and have the id prefix <code>{prefix}</code>
+          {" "}with the id prefix <code>{prefix}</code>
         </>
       )}
     </>

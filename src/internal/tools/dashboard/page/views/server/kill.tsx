@@ -36,9 +36,8 @@ export const KillButton = ({ data }: { readonly data: ServerPage }) => {
       body={{ operation: "servers.kill", ...addressOf(data) }}
       form={(set) => <KillForm limits={limits} set={set} />}
     >
-      <ServerName data={data} /> will be permanently deleted, with its state, {plural(limits.maxMessages, "message")},
-      {" "}
-      {plural(deadLetters, "dead letter")},{" "}
+      <ServerName data={data} /> will be permanently deleted, with its state,{" "}
+      {plural(limits.maxMessages, "queued message")}, {plural(deadLetters, "dead letter")},{" "}
       {plural(timers, "timer")}, and all its events, history and idempotency keys. Its durable actions remain. Waiting
       calls will fail with an error that says that the server was killed.
     </MutationButton>
