@@ -56,7 +56,7 @@ const toRow = ({ contender: { title }, error, rounds, warmUpSeconds = 0 }: Entry
   error === undefined ? { contender: title, warmUpSeconds, rounds } : { contender: title, rounds: [], error }
 
 /** A warm-up runs in slices, and ends after `flatSlices` in a row that were no faster than an earlier one. */
-export const WARM_UP = { sliceSeconds: 2, flatSlices: 3, maxSeconds: 24 }
+const WARM_UP = { sliceSeconds: 2, flatSlices: 3, maxSeconds: 24 }
 
 /** A smaller rise is noise. */
 const MIN_RISE = 1.02

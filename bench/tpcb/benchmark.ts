@@ -23,8 +23,5 @@ const contenders = (branches: number): Array<Contender> => [
 export const tpcb: Benchmark = {
   about: "TPC-B, beside pgbench",
   packages: [],
-  cases: [
-    { id: "one", title: "TPC-B, one branch", contenders: contenders(1) },
-    { id: "many", title: "TPC-B, ten branches", contenders: contenders(10) }
-  ]
+  cases: [{ id: "many", title: "TPC-B, ten branches", contenders: contenders(10) }]
 }
