@@ -376,6 +376,21 @@ storeSuite((store, backend) => {
   }
 
   describe(`${store}: server listings, invalid arguments and corrupt rows`, () => {
+    test(
+      "Admin.servers.list leaves out no server when many have a large message",
+      Effect.gen(function*() {
+        const tuids = Array.from({ length: 24 }, (_, i) => [i])
+        for (const tuid of tuids) {
+          yield* transact(
+            HostedJournal.castTx("Write", { text: "x".repeat(tuid[0]! % 6 === 0 ? 1 : 95_000) }, { tuid })
+          )
+        }
+        const { cursor, items, scanned } = yield* transact(Admin.servers.list())
+        assert.deepStrictEqual(items.map(({ tuid }) => tuid.elements), tuids)
+        assert.deepStrictEqual([scanned, cursor], [24, undefined])
+      })
+    )
+
     test.slow(
       "Admin.servers.list returns each server once across pages and reports the number of servers scanned",
       Effect.gen(function*() {

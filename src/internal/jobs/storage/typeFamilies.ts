@@ -21,7 +21,7 @@ export const readTypes = (
 ): Effect.Effect<Page<Tuple.Element>> => {
   const range = family === undefined ? undefined : Ranges.nestedSubtree([family], JobType.prefix(tx.prefix, []))
   return Effect.map(
-    JobType.children(tx, [], { ...page, range }),
+    JobType.children(tx, [], { ...page, range, readsAhead: true }),
     ({ cursor, items }) => ({ cursor, items: items.flatMap(({ key }) => key ?? []) })
   )
 }

@@ -67,6 +67,8 @@ export interface ChildrenOptions<K extends Tuple.Tuple> {
   readonly within?: Key.Prefix<K> | undefined
   /** The stored keys to scan. It takes precedence over `within`. */
   readonly range?: Tuple.KeyRange | undefined
+  /** Takes a few round trips instead of one for each instance, at the price of several times as many reads. */
+  readonly readsAhead?: true
 }
 
 export type AnySpace = Space<any, any, any>
@@ -145,8 +147,10 @@ export class Space<Id, P extends Tuple.Tuple, K extends Tuple.Tuple> {
     return Effect.gen(function*() {
       const items: Array<Child<K>> = []
       let { begin } = Cursor.narrow(range, prefix, options.cursor)
-      const childOf = childAfter(prefix, columns.length)
-      yield* readAhead(tx, { range: { begin, end: range.end }, limit: options.limit, childOf })
+      if (options.readsAhead) {
+        const childOf = childAfter(prefix, columns.length)
+        yield* readAhead(tx, { range: { begin, end: range.end }, limit: options.limit, childOf })
+      }
       while (items.length < options.limit) {
         const [row] = yield* tx.getRange(begin, range.end, { limit: 1, snapshot: true })
         if (row === undefined) return { items, cursor: undefined }

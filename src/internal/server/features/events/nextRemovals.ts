@@ -40,12 +40,16 @@ const nextEventRemoval = Effect.fnUntraced(function*(tx: Attempt, name: string) 
 export const serverRemovals: RemovalSource = {
   data: ["idempotencyKeys", "events"],
   read: Effect.fnUntraced(function*(tx, page) {
-    const { cursor, items } = yield* DefinitionSpace.children(tx, [], page)
-    const removals: Array<NextRemoval> = []
-    for (const owner of items.flatMap(({ key }) => key ?? [])) {
-      removals.push({ data: "idempotencyKeys", owner, dueMillis: yield* nextRecordRemoval(tx, owner) })
-      removals.push({ data: "events", owner, dueMillis: yield* nextEventRemoval(tx, owner) })
-    }
+    const { cursor, items } = yield* DefinitionSpace.children(tx, [], { ...page, readsAhead: true })
+    const readRemovals = (owner: string) =>
+      Effect.map(
+        allReads([nextRecordRemoval(tx, owner), nextEventRemoval(tx, owner)]),
+        ([records, events]): ReadonlyArray<NextRemoval> => [
+          { data: "idempotencyKeys", owner, dueMillis: records },
+          { data: "events", owner, dueMillis: events }
+        ]
+      )
+    const removals = (yield* allReads(items.flatMap(({ key }) => key ?? []).map(readRemovals))).flat()
     return { cursor, items: removals }
   })
 }

@@ -205,7 +205,11 @@ const readPage = Effect.fnUntraced(function*(
   const prefix = eventsPrefix(tx.prefix)
   const range = Tuple.range(only === undefined ? [] : [only], prefix)
   const { begin: from } = Cursor.narrow(range, prefix, options.cursor)
-  const definitions = yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: MAX_DEFINITIONS })
+  const definitions = yield* EventSpace.children(tx, [], {
+    range: { ...range, begin: from },
+    limit: MAX_DEFINITIONS,
+    readsAhead: true
+  })
   const readRows = ([definition]: readonly [string]) => {
     const projections = Projections.in(tx.prefix, [definition])
     const begin = Tuple.compareBytes(from, projections.prefix) > 0 ? from : undefined

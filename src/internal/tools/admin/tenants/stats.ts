@@ -148,7 +148,7 @@ export const readDefinitions = Effect.fnUntraced(function*(start?: string) {
   const tx = yield* CurrentAttempt
   const [hosts, { cursor, items }] = yield* allReads([
     Effect.flatMap(readRegistry(tx), (registry) => readHosts(tx, registry)),
-    DefinitionSpace.children(tx, [], { cursor: start, limit: MAX_DEFINITIONS })
+    DefinitionSpace.children(tx, [], { cursor: start, limit: MAX_DEFINITIONS, readsAhead: true })
   ])
   const names = items.flatMap(({ key }) => key ?? [])
   return {
