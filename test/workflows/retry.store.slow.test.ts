@@ -112,7 +112,7 @@ workflowSuite("retry", (test) => {
         ["activity", "charge", false, false]
       ])
       assert.deepStrictEqual(yield* detailOf(), before)
-      assert.deepStrictEqual(yield* retry({ from: "quote" }), plan)
+      assert.deepStrictEqual(yield* retry({ from: "quote", force: true }), plan)
       assert.deepStrictEqual(yield* result(), "charge")
       assert.deepStrictEqual(log, ["quote", "charge"])
       assert.deepStrictEqual(yield* Tenant.transact(Effect.all([readCounter("open"), readCounter("book")])), [1, 2])
@@ -317,7 +317,7 @@ workflowSuite("retry", (test) => {
       const provider = makeProvider()
       yield* startProcess(Child.toLayer(() => provider.charge))
       yield* failOnce(provider, Child.execute({ n: 1 }))
-      yield* retry()
+      yield* retry({ force: true })
       assert.deepStrictEqual([yield* result(), provider.log], [DOWN, []])
       assert.isTrue((yield* retry({}, Child)).isSeenByParent)
       yield* untilStatus("succeeded", 1, Child)

@@ -1,13 +1,16 @@
 /** The CLI lists, shows, repairs and copies the executions of workflows. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Exit, Layer, Logger, Option, Redacted, Schema } from "effect"
+import { Effect, Exit, Fiber, Layer, Logger, Option, Redacted, Schema } from "effect"
 import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import * as path from "node:path"
+import { PassThrough } from "node:stream"
 import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
+import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until, untilTrue } from "../../support/until.ts"
+import { inOrder, request } from "../../workflows/observe.ts"
 import { type Body, define, Gate, openGate, step, untilResult } from "../../workflows/support.ts"
 import { run as runCli } from "./run.ts"
 
@@ -215,8 +218,9 @@ it.live("the CLI shows what a retry repeats before it asks, and retries one exec
     for (const n of [1, 2]) yield* Effect.flip(Flow.execute({ n }))
     isUp = true
     assert.strictEqual(yield* cli("retry", "Flow", id, "--dry-run"), `Runs again: activity "charge".\n`)
-    const unconfirmed = yield* Effect.flip(cli("retry", "Flow", id, "--from", "book"))
-    assert.include(unconfirmed.message, `writes a second time: activity "book". Retry workflow "Flow"`)
+    assert.include((yield* Effect.flip(cli("retry", "Flow", id, "--from", "book", "--yes"))).message, "needs --force")
+    const unconfirmed = yield* Effect.flip(cli("retry", "Flow", id, "--from", "book", "--force"))
+    assert.match(unconfirmed.message, /writes a second time: activity "book"\..* Retry workflow "Flow".*\(key "1"\)\?/)
     assert.strictEqual(exitCodeFor(yield* Effect.flip(cli("retry", "Flow", id, "--from", "boot"))), 3)
     yield* cli("retry", "Flow", id, "--yes")
     assert.strictEqual(yield* Flow.execute({ n: 1 }), "charge")
@@ -299,4 +303,43 @@ it.live("the CLI asks before it terminates or forces a resume, and prints the ke
     assert.include((yield* Effect.flip(cli("remove", "--yes"))).message, "`workflows settle`")
     assert.include(yield* cli("settle", "--force", "--yes"), "settled.")
   }).pipe(application(filename, () => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))))
+})
+
+/** Runs a command up to its question. The returned effect answers yes, and returns the output or the refusal. */
+const ask = Effect.fnUntraced(function*(filename: string, ...args: ReadonlyArray<string>) {
+  let text = ""
+  const [out, input] = [{ write: (chunk: string) => text += chunk }, new PassThrough()]
+  const command = runTo([...args, "--store", `sqlite:${filename}`, "--tenant", "app"], { out, err: out, input })
+  const fiber = yield* Effect.forkChild(Effect.match(command, { onSuccess: () => text, onFailure: (e) => e.message }))
+  yield* untilTrue(() => text.includes("[y/N]"))
+  return Effect.andThen(Effect.sync(() => input.write("y\n")), Fiber.join(fiber))
+})
+
+it.live("the CLI gives up only the compensation that its question has named, and shows the failing refund", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = (command: string) => cliFor(filename)("workflows", command, "Flow", "1")
+  let isBankUp = false
+  const charge = request([], "charge", {
+    undo: Effect.suspend(() => isBankUp ? Effect.void : Effect.fail("bank down"))
+  })
+  const order = inOrder(request([], "reserve", { undo: Effect.fail("stock down") }), charge, Effect.fail("sold out"))
+  return Effect.gen(function*() {
+    yield* Flow.execute({ n: 1 }, { discard: true })
+    yield* until(cli("get"), (text) => /failed +charge\/compensate, .*next attempt at .*bank down/.test(text))
+    const answer = yield* ask(filename, "workflows", "give-up", "Flow", "1")
+    isBankUp = true
+    yield* Effect.andThen(cli("resume"), until(cli("get"), (text) => /problem .*stock down/.test(text)))
+    assert.include(yield* answer, "has changed meanwhile")
+    assert.notInclude(yield* cli("get"), "given up")
+  }).pipe(application(filename, () => order))
+})
+
+it.live("the CLI retries only the executions that had failed when it asked", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  return Effect.gen(function*() {
+    yield* Effect.flip(Flow.execute({ n: 1 }))
+    const answer = yield* ask(filename, "workflows", "retry-all", "Flow")
+    yield* Effect.flip(Flow.execute({ n: 2 }))
+    assert.include(yield* answer, "Retried 1 execution.")
+  }).pipe(application(filename, () => step([], "ship", Effect.fail("down"))))
 })

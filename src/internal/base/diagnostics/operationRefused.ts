@@ -19,6 +19,8 @@ import * as Schema from "effect/Schema"
  *   `force` is not set.
  * - `startedLater`: an execution was not retried, because it would keep a child or a queue's element that is unfinished
  *   or was interrupted, and `force` is not set.
+ * - `failedChild`: an execution was not retried, because the child that has failed it must be retried first, and `force` is
+ *   not set.
  * - `afterFailure`: an execution was not retried or resumed, because a step that may be a refund began after its failure,
  *   and the retry's `accept` does not name that step.
  * - `ambiguous`: an execution was not retried, because `from` is not set, and its history does not show which step has
@@ -44,6 +46,7 @@ export class OperationRefused
       "request",
       "committed",
       "startedLater",
+      "failedChild",
       "afterFailure",
       "ambiguous",
       "keyExpired",

@@ -39,6 +39,7 @@ import { Halt } from "../../jobs/definition/errors.ts"
 import { findRetryError, findRolloutError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import { type Blockage, findBlockage } from "../../server/core/handlers/backpressure.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { fitToKey } from "../definition/fitToKey.ts"
 import { OPTION_PLACES } from "../definition/limitsAndOptions.ts"
 import type { Call } from "../run/calls.ts"
 import { interruptOnFailure, noteCompensations } from "../run/compensations.ts"
@@ -51,6 +52,7 @@ import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.t
 import { makeInstance, releaseInstance, withoutSuspension } from "../run/workflowFunction.ts"
 import * as Exits from "../storage/exits.ts"
 import { firstAttemptOf, mayKeyHaveExpired } from "../storage/firstAttempts.ts"
+import { type LastFailure, lastFailureOf } from "../storage/lastFailures.ts"
 import { type Entry, type FailingActivity, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
 import { backoffMillis } from "../storage/persist.ts"
 import { jobTypeOf } from "../storage/stateMachine.ts"
@@ -159,6 +161,14 @@ const countRepeat = ({ history, now }: Run, name: string, attempt: number, error
   return failing
 }
 
+/** Stores the error of such a failure for the tools, and returns the wait for the repetition. */
+const waitToRepeat = (run: Run, name: string, attempt: number, failing: FailingActivity, millis: number) => {
+  const at = run.now
+  const value: LastFailure = { ...failing, name: fitToKey(name) as string, attempt, at, nextAt: at + millis }
+  run.history.put(lastFailureOf(name), { at, value })
+  return run.retries.during(failing, waitInActivity(run, millis))
+}
+
 /** The delays after the crashes of a finalizer's activity. Even the first is too long for a run to keep its lease. */
 const crashBackoffMillis = (failures: number) => jitteredMillis(Math.min(5 * 60_000, 2_000 * 2 ** failures))
 
@@ -217,11 +227,12 @@ const repeatOnTemporaryFailure = Effect.fnUntraced(function*<A, E, R>(
     const retryError = findRetryError(exit.cause)
     if (retryError?._tag === "PermanentFailure") return yield* Effect.die(retryError)
     const reason = retryError ?? findRolloutError(exit.cause)
+    const attempt = yield* Activity.CurrentAttempt
     if (reason === undefined) {
       if (finalizer === undefined || !isCrash(activity, exit.cause)) return yield* exit
-      failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, Cause.squash(exit.cause))
-      const backoff = waitInActivity(run, yield* crashBackoffMillis(failing.failures))
-      yield* run.finalizers.whileCrashed(finalizer, exit.cause, run.retries.during(failing, backoff))
+      failing = countRepeat(run, activity.name, attempt, Cause.squash(exit.cause))
+      const backoff = waitToRepeat(run, activity.name, attempt, failing, yield* crashBackoffMillis(failing.failures))
+      yield* run.finalizers.whileCrashed(finalizer, exit.cause, backoff)
     } else {
       if (retryError === undefined) yield* countVersionWait(run, activity.name, reason)
       if (retryError === undefined && Exits.hasDeclaredError(activity, exit.cause)) {
@@ -229,9 +240,9 @@ const repeatOnTemporaryFailure = Effect.fnUntraced(function*<A, E, R>(
         return yield* exit
       }
       if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
-      failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, reason)
+      failing = countRepeat(run, activity.name, attempt, reason)
       const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
-      const backoff = run.retries.during(failing, waitInActivity(run, delayMillis))
+      const backoff = waitToRepeat(run, activity.name, attempt, failing, delayMillis)
       // `undoes` names the `compensable` request of a compensation. Even a temporary failure of such a compensation is
       // reported as a crash during the wait, so that an operator can give it up.
       yield* finalizer?.undoes === undefined ? backoff : run.finalizers.whileCrashed(finalizer, exit.cause, backoff)

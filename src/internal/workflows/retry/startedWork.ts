@@ -17,7 +17,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { fitToKey } from "../definition/fitToKey.ts"
 import * as Layout from "../storage/layout.ts"
-import { hasSucceeded, nameOf, type Recorded } from "./fromStep.ts"
+import { causeOf, findFailedStep, hasSucceeded, nameOf, type Recorded } from "./fromStep.ts"
 
 /** The name of an operation that starts work elsewhere. The groups are its kind, the workflow or the queue, and the id. */
 export const START_OPERATION = new RegExp(`^(execute|offer(?=/${DURABLE_QUEUE_PREFIX}))/(.*)/(.*)#\\d+$`, "s")
@@ -117,6 +117,23 @@ export const listInterrupted = Effect.fnUntraced(function*(tx: Attempt, { entrie
     states[index] === undefined ? entry.released !== undefined : Layout.isInterrupted(states[index])
   )
 })
+
+/**
+ * Returns the child whose failure has caused `result`, if the retry begins at that child and the child is still failed. A
+ * retry does not run it again, so the same code would only fail in the same way.
+ */
+export const findFailedChild = Effect.fnUntraced(
+  function*(tx: Attempt, history: Recorded, result: Layout.Entry | undefined, from: string | undefined) {
+    const failed = findFailedStep(history, result)
+    if (from === undefined || failed?.name !== fitToKey(from) || !(failed.isCause || failed.isLatest)) return undefined
+    const event = history.events.findLast(({ key }) => nameOf(key) === failed.name && causeOf(history.entries.get(key)))
+    const path = event && Layout.fromEventKey(event.key)
+    if (path?.[0] !== "child") return undefined
+    const child: Layout.Address = { workflow: path[1], id: path[2] }
+    const state = yield* Layout.peekState(tx, child)
+    return state?.status === "failed" && !Layout.isInterrupted(state) ? child : undefined
+  }
+)
 
 export const namesOf = (
   work: ReadonlyArray<StartedWork>

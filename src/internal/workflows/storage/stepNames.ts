@@ -16,11 +16,16 @@ const spellDuration = (millis: number): string => {
   return parts.join(" ")
 }
 
+const UNNAMED = /^(\d+(?:\.\d+)?) ms #(\d+)$/
+
+/** Whether a timer is a `DurableClock`, and not that of an `Effect.sleep` or a timeout. */
+export const isNamedTimer = (storedName: string): boolean => !UNNAMED.test(storedName.slice(SLEEP_PREFIX.length))
+
 /** A timer without a name is shown as "30 minutes", and the second of that length as "30 minutes (2)". */
 export const toStepName = (storedName: string): string => {
   if (!storedName.startsWith(SLEEP_PREFIX)) return storedName
   const name = storedName.slice(SLEEP_PREFIX.length)
-  const [, millis, ordinal] = /^(\d+(?:\.\d+)?) ms #(\d+)$/.exec(name) ?? []
+  const [, millis, ordinal] = UNNAMED.exec(name) ?? []
   if (millis === undefined) return name
   return spellDuration(Number(millis)) + (ordinal === "1" ? "" : ` (${ordinal})`)
 }

@@ -204,6 +204,19 @@ export const resolveKey = Effect.fnUntraced(function*<I extends Layout.Address>(
   return rows.length === 1 && rows[0]!.key !== undefined ? { ...input, id: rows[0]!.key[1] } : input
 })
 
+/** An execution, with its idempotency key if tools may show that. */
+export type NamedAddress = Layout.Address & Partial<Pick<ExecutionRow, "idempotencyKey">>
+
+/** Like `resolveKey`, and adds the key. An operator knows an order by that key, so questions and reports name it. */
+export const resolveAndName = Effect.fnUntraced(function*<I extends Layout.Address>(input: I) {
+  const resolved = yield* resolveKey(input)
+  const [row] = yield* readExecutionRows(yield* CurrentAttempt, [resolved])
+  return { ...resolved, idempotencyKey: row?.idempotencyKey } as I
+})
+
+export const formatExecution = (execution: NamedAddress): string =>
+  Layout.formatAddress(execution) + (execution.idempotencyKey ? ` (key ${printElement(execution.idempotencyKey)})` : "")
+
 export const requireIntact = (state: Layout.State | undefined): Effect.Effect<Layout.State, InvalidOption> =>
   state === undefined
     ? Pagination.refusedByTarget(
@@ -231,10 +244,12 @@ const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow, 
   )
 
 export const listWorkflows = Effect.fnUntraced(function*(
-  { limit, ...options }: Pagination.ListOptions & { readonly limit: number }
+  { limit, workflow, ...options }: Pick<Selection, "workflow"> & Pagination.ListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<WorkflowRow>, InvalidOption, Transaction> {
   const tx = yield* CurrentAttempt
-  const { cursor, items } = yield* readNames(tx, limit, options.cursor)
+  const { cursor, items } = workflow === undefined
+    ? yield* readNames(tx, limit, options.cursor)
+    : { items: (yield* JobType.has(tx, [jobTypeOf(workflow)])) ? [workflow] : [], cursor: undefined }
   return {
     items: yield* Effect.forEach(items, (name) => readWorkflowRow(tx, name), { concurrency: ROWS_AT_A_TIME }),
     cursor

@@ -32,6 +32,7 @@ import { firstAttemptOf } from "../../../workflows/storage/firstAttempts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import * as Executions from "../../../workflows/storage/stateMachine.ts"
 import { updateRecord, writeDecisions } from "../../../workflows/storage/unsettled.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import * as List from "./list.ts"
 import { readUnsettled } from "./unsettled.ts"
 
@@ -134,11 +135,24 @@ const readOutcome = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Add
   return (yield* readUnsettled(tx, address, yield* requireState(tx, address), decisions))!
 })
 
-export const askToGiveUp = Effect.fnUntraced(function*({ id, workflow }: Layout.Address) {
-  const state = yield* requireState(yield* CurrentAttempt, { workflow, id })
+export const askToGiveUp = Effect.fnUntraced(function*(execution: List.NamedAddress) {
+  const state = yield* requireState(yield* CurrentAttempt, execution)
   return "What you give up is never tried again, and the execution goes on without it. If an activity has " +
     "registered it, that activity runs again. You must then settle it by hand. " +
-    `For ${Layout.formatAddress({ workflow, id })}, give up ${listFailedFinalizers(state).join(", and ")}?`
+    `For ${List.formatExecution(execution)}, give up ${listFailedFinalizers(state).join(", and ")}?`
+})
+
+/** Returns the activities that only a forced `resume` repeats. */
+export const listExpired = ({ problem }: Layout.State): ReadonlyArray<string> =>
+  (problem?.expired ?? []).map((name) => sanitizeText(name))
+
+export const askToForceResume = Effect.fnUntraced(function*(execution: List.NamedAddress) {
+  const expired = listExpired(yield* requireState(yield* CurrentAttempt, execution))
+  const repeated = expired.length === 0
+    ? "such compensations"
+    : expired.map((name) => printElement(name)).join(", and ")
+  return `A compensation whose twelve hours are over can refund twice. ${EXPIRY_REMEDY} ` +
+    `Resume ${List.formatExecution(execution)}, and repeat ${repeated}?`
 })
 
 export const giveUp = Effect.fnUntraced(function*(input: Layout.Address) {

@@ -82,19 +82,23 @@ export const WARNING = "This undoes nothing. It clears the problem, forbids a re
 
 export const FORCE = Input.flag("Settle even if known work is unfinished, or a request can still arrive")
 
-type SettleInput = Layout.Address & { readonly force: boolean }
+/** An operator who has read the list at `listedBefore` cannot have settled a request that could still arrive then. */
+type SettleInput = Layout.Address & { readonly force: boolean; readonly listedBefore?: number }
 
 /** Returns whether anything is left to settle, and fails if it is too early. */
-const checkSettle = Effect.fnUntraced(function*(tx: Attempt, { force, id, workflow }: SettleInput) {
-  const address = { workflow, id }
-  const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
-  const unsettled = yield* readUnsettled(tx, address, state)
-  if (unsettled === undefined || unsettled.settledAt !== undefined) return false
-  if (unsettled.isReady || force) return true
-  const message = `${Layout.formatAddress(address)} cannot be settled yet: ${unsettled.progress}. Follow the advice ` +
-    "of `workflows get`. If the rest can neither charge, refund nor ship, use --force. Nothing was changed"
-  return yield* new OperationRefused({ reason: "unfinished", message, ...address, status: state.status })
-})
+const checkSettle = Effect.fnUntraced(
+  function*(tx: Attempt, { force, id, listedBefore = Infinity, workflow }: SettleInput) {
+    const address = { workflow, id }
+    const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
+    const unsettled = yield* readUnsettled(tx, address, state, undefined, Math.min(listedBefore, tx.timeMillis))
+    if (unsettled === undefined || unsettled.settledAt !== undefined) return false
+    if (unsettled.isReady || force) return true
+    const message =
+      `${Layout.formatAddress(address)} cannot be settled yet: ${unsettled.progress}. Follow the advice ` +
+      "of `workflows get`. If the rest can neither charge, refund nor ship, use --force. Nothing was changed"
+    return yield* new OperationRefused({ reason: "unfinished", message, ...address, status: state.status })
+  }
+)
 
 export const settle = Effect.fnUntraced(function*(input: SettleInput) {
   const tx = yield* CurrentAttempt
@@ -120,7 +124,10 @@ export const settle = Effect.fnUntraced(function*(input: SettleInput) {
 export interface SettleAllOptions {
   /** Selects only the executions that have nothing left to settle but the request or activity with this name. */
   readonly step?: string
-  /** Selects only the executions that were listed before this time, such as the time at which you read the list. */
+  /**
+   * Selects only the executions that were listed before this time, such as the time at which you read the list. Without
+   * `force`, it skips those whose requests could still arrive at that time.
+   */
   readonly listedBefore?: DateTime.DateTime.Input
   /** Also settles the executions whose work is unfinished, or whose requests can still arrive. Default: `false`. */
   readonly force?: boolean | undefined
@@ -174,7 +181,8 @@ const settleIfSelected = Effect.fnUntraced(function*(tx: Attempt, address: Layou
   const row = (yield* readRow(tx, address))!
   if (row.listedAt.epochMilliseconds >= listedBefore) return false
   if (step !== undefined && !hasOnlyStep(row, state, step)) return false
-  return yield* dryRun ? checkSettle(tx, { ...address, force }) : settle({ ...address, force })
+  const selected = { ...address, force, listedBefore }
+  return yield* dryRun ? checkSettle(tx, selected) : settle(selected)
 })
 
 export const settleAll = Effect.fnUntraced(function*(input: SettleAllInput) {
@@ -199,5 +207,5 @@ export const formatSettleAll = (
   { settled, skipped }: SettleAllResult,
   { dryRun }: Pick<SettleAllOptions, "dryRun">
 ): string =>
-  `${dryRun ? "Would settle" : "Settled"} ${plural(settled, "execution")}.` +
-  (skipped === 0 ? "" : ` Skipped ${skipped}, whose work is unfinished or whose requests can still arrive.`)
+  `${dryRun ? "Would settle" : "Settled"} ${plural(settled, "execution")}` +
+  (skipped === 0 ? "." : `, and skipped ${skipped} whose work is unfinished or whose requests can still arrive.`)

@@ -182,13 +182,14 @@ const SETTLED = "An operator has settled this execution, so undo nothing more."
 
 /**
  * Returns what is left to settle, or `undefined` if there is nothing. It causes no conflicts, and tolerates damage.
- * `shown` replaces the stored decisions of the operator.
+ * `shown` replaces the stored decisions of the operator. `asOfMillis` is the time at which no request must be on its way.
  */
 export const readUnsettled = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Layout.Address,
   state: Layout.State,
-  shown?: Layout.Unsettled
+  shown?: Layout.Unsettled,
+  asOfMillis: number = tx.timeMillis
 ): Effect.fn.Return<Unsettled | undefined> {
   const [record, decisions] = yield* allReads([
     readRecord(tx, address, "snapshot"),
@@ -198,7 +199,7 @@ export const readUnsettled = Effect.fnUntraced(function*(
   const left = join(state, record, decisions)
   const search = yield* findUnfinishedWork(tx, address, state)
   const arrivalMillis = yield* readArrivalMillis(tx, address, state, left, search)
-  const arrivesUntil = arrivalMillis > tx.timeMillis ? toDateTime(arrivalMillis) : undefined
+  const arrivesUntil = arrivalMillis > asOfMillis ? toDateTime(arrivalMillis) : undefined
   const progress = describeProgress(state, search, arrivesUntil)
   const settledMillis = record === undefined ? decisions?.settledAt : undefined
   const mustWait = !Layout.isFinished(state) || search.unfinished.length > 0 || arrivesUntil !== undefined

@@ -59,7 +59,7 @@ const stats = Command.make(
   Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
     const { items: types } = yield* collect(pages(jobTypeOperations.types, { type: undefined }), {})
-    const { items: workflows } = yield* collect(pages(workflowOperations.types, {}), {})
+    const { items: workflows } = yield* collect(pages(workflowOperations.types, { workflow: undefined }), {})
     let { at, cursor, definitions, sizeBytes } = yield* Tenant.transact(Admin.tenants.stats())
     while (cursor !== undefined) {
       const nextPage: Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))

@@ -7,6 +7,7 @@ import { formatTime } from "../../admin/display/format.ts"
 import { execute, pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
 import { formatSubject } from "../../admin/problems/problem.ts"
+import { formatFailure } from "../../admin/workflows/failures.ts"
 import {
   executionSteps,
   formatDeadline,
@@ -44,6 +45,7 @@ export const executionView = view(
       ...detail.activities.map(({ attempt, name, startedAt }) =>
         ["activity", `${name}, attempt ${attempt}, since ${formatTime(startedAt)}`] as const
       ),
+      ...detail.failures.map((failure) => ["failed", formatFailure(failure)] as const),
       ...detail.waits.map((wait) =>
         ["waits for", `${wait.kind} ${formatStepName(wait)} ${formatDeadline(wait)}`] as const
       ),
