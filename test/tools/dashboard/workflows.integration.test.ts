@@ -95,7 +95,7 @@ browserTest.nightly(
   "the timeline of an execution with many steps has pages, each of which fits into the window",
   Effect.gen(function*() {
     const Import = define("Import")
-    const names = Array.from({ length: 510 }, (_, n) => `row ${n}`)
+    const names = Array.from({ length: 1_010 }, (_, n) => `row ${n}`)
     const steps = Effect.forEach(names, (name) => Activity.make({ name, execute: Effect.void }), { concurrency: 50 })
     yield* Layer.build(Layer.provide(Import.toLayer(() => Effect.as(steps, "")), DgenWorkflow.layer()))
     const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Import, { n: 1 }))
@@ -191,6 +191,7 @@ browserTest(
       await dialog.getByLabel("From the step").fill("render")
       await dialog.getByLabel("Accept these steps").fill("report\nmail")
       await dialog.getByText(`writes a second time: activity "book".`).waitFor()
+      await dialog.getByLabel("Force").check()
       await dialog.getByRole("button", { name: "Retry" }).click()
       await page.locator("dd").getByText("succeeded").waitFor()
     })
@@ -199,14 +200,14 @@ browserTest(
       await page.getByRole("button", { name: "Retry all …" }).click()
       await dialog.getByText("Would retry 1 execution.").waitFor()
       await dialog.getByRole("button", { name: "Retry all" }).click()
-      await page.getByText("Retried 1 execution.").waitFor()
+      await page.getByText("Retried 1 execution of Invoice.").waitFor()
     })
     yield* untilStatus("Invoice", second!, "succeeded")
   })
 )
 
 browserTest(
-  "the dialog names the refund that it gives up, and a retry is then refused",
+  "the dialog names the refund that it gives up, and no retry is then offered",
   Effect.gen(function*() {
     const Sale = define("Sale")
     const refund = Effect.asVoid(Effect.orDie(step([], "refund", Effect.fail("closed"))))
@@ -225,9 +226,9 @@ browserTest(
     })
     yield* untilStatus("Sale", id, "failed")
     yield* browse(async () => {
-      await page.getByRole("button", { name: "Retry …" }).click()
-      await dialog.getByText("this execution is over").waitFor()
-      assert.isTrue(await dialog.getByRole("button", { name: "Retry" }).isDisabled())
+      await page.getByText("This execution cannot be retried").click()
+      await page.getByText("this execution is over").waitFor()
+      assert.strictEqual(await page.getByRole("button", { name: "Retry …" }).count(), 0)
     })
   })
 )

@@ -117,16 +117,20 @@ export const mutate = (body: object, show?: (progress: string) => void, signal: 
   })
 }
 
+/** Sends a query once. */
+export const read = <A>(path: string, signal: AbortSignal): Promise<A> => request<A>(path, { signal }, TIMEOUT_MILLIS)
+
 export interface Polled<A> {
   readonly data: A | undefined
   readonly failed: RequestFailed | undefined
 }
 
 /** Polls a path while the tab is visible, and returns the latest data and error. Secret parameters go in `body`. */
-export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS, body?: Params): Polled<A> => {
+export const usePolled = <A>(path: string | undefined, everyMillis: number = POLL_MILLIS, body?: Params): Polled<A> => {
   const query = JSON.stringify([path, body])
   const [result, setResult] = useState<{ query: string; data: A | undefined; failed: RequestFailed | undefined }>()
   useEffect(() => {
+    if (path === undefined) return
     let controller = new AbortController()
     let timer: ReturnType<typeof setTimeout> | undefined
     let delay = everyMillis

@@ -21,8 +21,8 @@ export interface Confirmation {
    * `undefined`.
    */
   readonly form?: ((set: (fields: object | undefined) => void) => ComponentChildren) | undefined
-  /** Replaces the server's report in the toast, if the page itself shows the result. */
-  readonly successText?: string | undefined
+  /** Replaces the server's report in the toast, if the page itself shows the result. A function rewords it. */
+  readonly successText?: string | ((report: string) => string) | undefined
   /** Puts the server's refusal into the words of the form. */
   readonly explainRefusal?: ((message: string) => string) | undefined
   /** Default: refreshes every query on the page. */
@@ -111,12 +111,11 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     try {
       const { message } = await mutate({ ...confirmation.body, ...fields }, showProgress)
       close()
-      showToast(id, {
-        title,
-        text: confirmation.successText ?? keepDetails(confirmation.title, message),
-        phase: "succeeded"
-      })
-      const { onSuccess = refreshQueries } = confirmation
+      const { onSuccess = refreshQueries, successText } = confirmation
+      const text = typeof successText === "string"
+        ? successText
+        : keepDetails(confirmation.title, successText?.(message) ?? message)
+      showToast(id, { title, text, phase: "succeeded" })
       // `onSuccess` can navigate, and must not take the user from a page that they have opened meanwhile.
       if (location.href === href) onSuccess()
       else refreshQueries()

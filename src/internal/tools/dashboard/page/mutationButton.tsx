@@ -21,7 +21,7 @@ export const MutationButton = <const Body extends MutationBody>(props: {
   readonly body: OnlyFieldsOf<Body["operation"], Body>
   readonly form?: ((set: SetFields<Body["operation"]>) => ComponentChildren) | undefined
   readonly onSuccess?: (() => void) | undefined
-  readonly successText?: string
+  readonly successText?: string | ((report: string) => string)
   readonly explainRefusal?: (message: string) => string
   readonly tone?: "plain" | "primary" | "danger"
   readonly large?: boolean

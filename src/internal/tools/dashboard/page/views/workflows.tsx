@@ -1,12 +1,12 @@
 // The workflows view: the numbers of executions by workflow and status, and a list of executions.
-import { useState } from "preact/hooks"
+import { useEffect, useState } from "preact/hooks"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { number } from "../format.ts"
 import { WORKFLOW_FAMILY } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
-import { RetryButton } from "../retryButton.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
+import { RetryAllButton } from "./execution/retry.tsx"
 import { UnsettledExecutions } from "./execution/unsettled.tsx"
 import { TypeStatus } from "./jobTypes.tsx"
 
@@ -73,15 +73,22 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
   const polled = useOperation("workflows.list", { ...filter, cursor, limit: MAX_EXECUTIONS })
   // A time that is typed but not applied would make "Retry all" seem to spare the other executions.
   const [isEdited, setEdited] = useState(false)
+  const times = `${startedAfter} ${startedBefore}`
+  useEffect(() => setEdited(false), [times])
+  const retryAll = isEdited
+    ? <span class="muted">To retry all, first press "Filter".</span>
+    : workflow && (
+      <RetryAllButton selection={{ workflow, startedAfter, startedBefore }} listed={polled.data?.items ?? []} />
+    )
   return (
     <Page
       title="Workflows"
       subtitle="Executions by workflow and status, newest first"
-      actions={!isEdited && <RetryAll params={params} />}
+      actions={workflow !== undefined && status === "failed" && retryAll}
     >
       <Counts cursor={params["workflowsCursor"]} workflow={workflow} />
       <UnsettledExecutions params={params} />
-      <TimeFilter filter={filter} setEdited={setEdited} />
+      <TimeFilter key={times} filter={filter} setEdited={setEdited} />
       <Loaded polled={polled}>
         {(data) => (
           <Card
@@ -134,7 +141,8 @@ const TimeFilter = ({ filter, setEdited }: {
     class="search"
     role="search"
     aria-label="Executions"
-    onInput={() => setEdited(true)}
+    onInput={({ currentTarget }) =>
+      setEdited([...new FormData(currentTarget)].some(([name, text]) => text !== toLocalInput(filter[name])))}
     onSubmit={(event) => {
       event.preventDefault()
       setEdited(false)
@@ -144,7 +152,7 @@ const TimeFilter = ({ filter, setEdited }: {
     }}
   >
     {TIME_FIELDS.map(([name, title]) => (
-      <label key={`${name} ${filter[name]}`}>
+      <label key={name}>
         <span>{title}</span>
         <input type="datetime-local" name={name} defaultValue={toLocalInput(filter[name])} />
       </label>
@@ -199,24 +207,34 @@ export const WorkflowTable = ({ now, rows }: { readonly rows: ReadonlyArray<Work
   />
 )
 
-const PauseButton = ({ row: { isPaused, name } }: { readonly row: WorkflowRow }) => (
+export const PauseButton = ({ row: { isPaused, name }, verb }: {
+  readonly row: Pick<WorkflowRow, "isPaused" | "name">
+  readonly verb?: string
+}) => (
   <MutationButton
-    verb={`${isPaused ? "Resume" : "Pause"} ${name}`}
-    question={`${isPaused ? "Resume" : "Pause"} this workflow?`}
+    verb={verb ?? `${isPaused ? "Resume" : "Pause"} ${name}`}
+    question={`${isPaused ? "Resume" : "Pause"} the workflow ${name}?`}
     body={{ operation: isPaused ? "jobs.resume" : "jobs.pause", type: JSON.stringify([WORKFLOW_FAMILY, name]) }}
+    successText={`${isPaused ? "Resumed" : "Paused"} the workflow ${name}.`}
   >
     Executions of <code>{name}</code>{" "}
     {isPaused ? "will start and wake again." : "will not start or wake. Runs in progress continue."}
   </MutationButton>
 )
 
-/** Lists the workflows with their numbers of executions. */
+/** Lists the workflows with their numbers of executions. A selected one is listed alone, so that its executions are in view. */
 const Counts = ({ cursor, workflow }: Readonly<Record<"cursor" | "workflow", string | undefined>>) => {
-  const { data } = useOperation("workflows.types", { cursor })
-  const selected = data?.items.find(({ name }) => name === workflow)
-  return data === undefined ? null : (
-    <Card title="Workflows" actions={selected && <PauseButton row={selected} />}>
-      <WorkflowTable rows={data.items} now={data.now} />
+  const { data } = useOperation("workflows.types", { cursor, workflow })
+  if (data === undefined) return null
+  const actions = workflow !== undefined && (
+    <>
+      <a class="button plain small" href={routeUrl("workflows")}>All workflows</a>
+      {data.items[0] && <PauseButton row={data.items[0]} />}
+    </>
+  )
+  return (
+    <Card title="Workflows" actions={actions}>
+      {(workflow === undefined || data.items.length > 0) && <WorkflowTable rows={data.items} now={data.now} />}
       <Pager
         listName="workflows"
         first={cursor && routeUrl("workflows")}
@@ -225,16 +243,3 @@ const Counts = ({ cursor, workflow }: Readonly<Record<"cursor" | "workflow", str
     </Card>
   )
 }
-
-const RetryAll = ({ params: { startedAfter, startedBefore, status, workflow } }: Pick<ViewProps["route"], "params">) =>
-  workflow === undefined || status !== "failed" ? null : (
-    <RetryButton
-      verb="Retry all"
-      question={`Retry the failed executions of ${workflow}?`}
-      body={{ operation: "workflows.retryAll", workflow, startedAfter, startedBefore }}
-    >
-      {(startedAfter ?? startedBefore) === undefined
-        ? ""
-        : "Only those that started in the selected times are retried."}
-    </RetryButton>
-  )

@@ -1,7 +1,8 @@
 // What the parts of an execution's page share.
-import type { Responses } from "../../../api/types.ts"
+import type { Operation, Responses } from "../../../api/types.ts"
 import type { Row } from "../../api.ts"
 import { storedValue } from "../../format.ts"
+import { inPageWords, titleOf } from "./pageWords.ts"
 
 export type ExecutionPage = Responses["workflows.get"]
 
@@ -22,3 +23,17 @@ export const exitText = ({ defect = "", stack = defect, value }: Partial<Exit> =
 
 export const isFinished = ({ status }: Pick<ExecutionPage, "status">): boolean =>
   !["running", "suspended", "stopped"].includes(status)
+
+/**
+ * The properties of a button that changes an execution. It sends the fingerprint of the state that its dialog describes, so it
+ * is refused if that state has changed. `done` begins the toast.
+ */
+export const changing = <const Fields extends { readonly operation: Operation }>(
+  data: ExecutionPage,
+  done: string,
+  fields: Fields
+) => ({
+  body: { workflow: data.workflow, id: data.id, fingerprint: data.fingerprint, ...fields },
+  successText: `${done} ${titleOf(data)}.`,
+  explainRefusal: (message: string) => inPageWords(message, [data])
+})

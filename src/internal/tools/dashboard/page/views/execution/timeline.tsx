@@ -1,15 +1,26 @@
 // The timeline of an execution: one page of its recorded steps, and then those that are open, as bars on one time axis.
 // Each row also has its times as text, for screen readers and because the axis can be shortened.
-import { useState } from "preact/hooks"
+import { useLayoutEffect, useRef, useState } from "preact/hooks"
 import { useOperation } from "../../api.ts"
-import { Badge, Card, Loading, Pager, StaleWarning, StoredText, type Tone } from "../../components.tsx"
+import {
+  Badge,
+  Card,
+  Countdown,
+  Loading,
+  Pager,
+  RelativeTime,
+  StaleWarning,
+  StoredText,
+  type Tone
+} from "../../components.tsx"
 import { absoluteTime, duration, preview, relative } from "../../format.ts"
 import { executionName } from "../../links.tsx"
+import { ErrorLine } from "../../problems.tsx"
 import { routeUrl } from "../../route.ts"
 import { type ExecutionPage, type Exit, exitText, isFinished, type Step } from "./shared.ts"
 import { makeTimeAxis, type TimeAxis } from "./timeAxis.ts"
 
-const MAX_STEPS = 500
+const MAX_STEPS = 1_000
 
 /** The start of its id names a child whose key is hidden. */
 const SHORT_ID_LENGTH = 8
@@ -35,6 +46,15 @@ const toRows = (recorded: ReadonlyArray<Step>, open: ReadonlyArray<Step>): Reado
     return [...byAttempt].sort(([a], [b]) => a - b).map(([, step]) => step)
   }).sort(([a], [b]) => a!.startedAt - b!.startedAt || (a!.endedAt ?? Infinity) - (b!.endedAt ?? Infinity))
 
+/** An activity that the engine repeats by itself has no step until it ends, so its failure stands for that step. */
+const listFailing = ({ failures }: ExecutionPage): ReadonlyArray<Step> =>
+  failures.filter(({ hasEnded }) => !hasEnded).map(({ attempt, firstFailedAt: startedAt, name }) =>
+    ({ kind: "activity", name, attempt, startedAt }) as Step
+  )
+
+const isOf = (step: Step) => ({ attempt, name }: Pick<Step, "attempt" | "name">): boolean =>
+  step.kind === "activity" && step.name === name && step.attempt === attempt
+
 /** Returns when a step has ended. An open step lasts until now, or until the end of its execution. */
 const endOf = ({ endedAt, startedAt }: Step, data: ExecutionPage): number =>
   Math.max(startedAt, endedAt ?? (isFinished(data) ? data.updatedAt : data.now))
@@ -43,10 +63,11 @@ export const Timeline = ({ cursor, data }: { readonly data: ExecutionPage; reado
   const { id, workflow } = data
   const { data: page, failed } = useOperation("workflows.steps", { workflow, id, cursor, limit: MAX_STEPS })
   const [recorded, open] = [page?.items ?? [], [...data.activities, ...data.waits]]
+  const hasSteps = recorded.length + open.length + data.failures.length > 0
   return (
     <Card title="Timeline" note={`from ${absoluteTime(data.startedAt)}`} pageKey={cursor ?? ""}>
       {page === undefined ? <Loading failed={failed} /> : <StaleWarning failed={failed} />}
-      {recorded.length + open.length > 0
+      {page && hasSteps
         ? <Chart data={data} recorded={recorded} open={open} />
         : page && <p class="empty">No step has been recorded.</p>}
       {page && (cursor ?? page.cursor) && (
@@ -54,7 +75,7 @@ export const Timeline = ({ cursor, data }: { readonly data: ExecutionPage; reado
           first={cursor && routeUrl("execution", { workflow, id })}
           next={page.cursor && routeUrl("execution", { workflow, id, cursor: page.cursor })}
         >
-          The steps are divided into pages by kind and name.
+          The pages divide the steps by kind and name, so the latest step can be on any page.
         </Pager>
       )}
     </Card>
@@ -66,7 +87,7 @@ const Chart = ({ data, open, recorded }: {
   readonly recorded: ReadonlyArray<Step>
   readonly open: ReadonlyArray<Step>
 }) => {
-  const rows = toRows(recorded, open)
+  const rows = toRows(recorded, [...listFailing(data), ...open])
   const instants = rows.flat().flatMap((step) => [step.startedAt, endOf(step, data)])
   const axis = makeTimeAxis(data.startedAt, [...instants, isFinished(data) ? data.updatedAt : data.now])
   const openKeys = new Set(open.map(rowKey))
@@ -77,8 +98,14 @@ const Chart = ({ data, open, recorded }: {
   })
   // One gradient shades the gaps in all rows, so that the number of elements does not depend on the number of gaps.
   const shades = axis.gaps.map(([left, right]) => `#0000 0 ${left}%, var(--gap) 0 ${right}%, `).join("")
+  // An execution that has not succeeded is opened for its latest step, which a long list would hide.
+  const timeline = useRef<HTMLDivElement>(null)
+  useLayoutEffect(() => {
+    const steps = timeline.current!.querySelector("ol")
+    if (steps !== null && data.status !== "succeeded") steps.scrollTop = steps.scrollHeight
+  }, [])
   return (
-    <div class="timeline" style={{ "--gaps": `linear-gradient(to right, ${shades}#0000 0 100%)` }}>
+    <div ref={timeline} class="timeline" style={{ "--gaps": `linear-gradient(to right, ${shades}#0000 0 100%)` }}>
       <Axis axis={axis} endsNow={!isFinished(data)} />
       {(["Steps", "Activities in progress", "Waits"] as const).filter((label) => lists.has(label)).map((label) => (
         <div key={label} class="timeline-list">
@@ -105,8 +132,10 @@ const Axis = ({ axis, endsNow }: { readonly axis: TimeAxis; readonly endsNow: bo
   </div>
 )
 
-const outcomeOf = ({ exit, kind }: Step, data: ExecutionPage): { label: string; tone: Tone } => {
+const outcomeOf = (step: Step, data: ExecutionPage): { label: string; tone: Tone } => {
+  const { exit, kind } = step
   if (exit !== undefined) return { label: exit.outcome, tone: TONES[exit.outcome] }
+  if (data.failures.some(isOf(step)) && !data.activities.some(isOf(step))) return { label: "failed", tone: "bad" }
   if (isFinished(data)) return { label: "unfinished", tone: "plain" }
   return { label: kind === "activity" ? "running" : "waiting", tone: "busy" }
 }
@@ -133,6 +162,7 @@ const Row = ({ attempts, axis, data }: {
   const last = attempts.at(-1)!
   const { attempt = 1, childId: id, childIdempotencyKey: idempotencyKey, kind, name } = last
   const { label, tone } = outcomeOf(last, data)
+  const failure = data.failures.find((each) => kind === "activity" && each.name === name)
   const start = formatStart(attempts[0]!, data)
   return (
     <li>
@@ -164,10 +194,26 @@ const Row = ({ attempts, axis, data }: {
       <span class="timeline-outcome">
         <Badge tone={tone}>{label}</Badge>
       </span>
+      {failure && <Failure failure={failure} now={data.now} />}
       <Results attempts={attempts} data={data} />
     </li>
   )
 }
+
+const Failure = ({ failure: { count, error, lastFailedAt, name, nextAttemptAt }, now }: {
+  readonly failure: ExecutionPage["failures"][number]
+  readonly now: number
+}) => (
+  <div class="timeline-failure">
+    Failed {count === 1 ? "once," : `${count} times, last`} <RelativeTime at={lastFailedAt} now={now} />.
+    {nextAttemptAt !== undefined && (
+      <>
+        {" "}Next attempt <Countdown at={nextAttemptAt} now={now} past="now" />.
+      </>
+    )}
+    <ErrorLine label={`Latest error of ${name}`} text={error} />
+  </div>
+)
 
 /** Shows the latest result in one line, and expands to those of all attempts. They are rendered only then. */
 const Results = ({ attempts, data }: { readonly attempts: Attempts; readonly data: ExecutionPage }) => {

@@ -1,10 +1,12 @@
 // What executions have left to settle by hand: the card of one execution, and the list of all.
+import { AdminText } from "../../adminText.tsx"
 import { useOperation } from "../../api.ts"
 import { Badge, Card, Fact, Facts, Pager, RelativeTime, Table } from "../../components.tsx"
 import { executionName, jobUrl } from "../../links.tsx"
 import { MutationButton } from "../../mutationButton.tsx"
 import { type Route, routeUrl } from "../../route.ts"
-import type { ExecutionPage } from "./shared.ts"
+import { inPageWords, titleOf } from "./pageWords.ts"
+import { changing, type ExecutionPage } from "./shared.ts"
 
 type Unsettled = ExecutionPage["unsettled"] & {}
 
@@ -38,7 +40,7 @@ const UnfinishedWork = ({ rows }: { readonly rows: Unsettled["unfinished"] }) =>
   />
 )
 
-export const UnsettledCard = ({ data: { id, isTerminated, now, workflow }, unsettled }: {
+export const UnsettledCard = ({ data, data: { isTerminated, now }, unsettled }: {
   readonly data: ExecutionPage
   readonly unsettled: Unsettled
 }) => {
@@ -47,12 +49,16 @@ export const UnsettledCard = ({ data: { id, isTerminated, now, workflow }, unset
     <MutationButton
       tone={isReady ? "primary" : "danger"}
       verb={isReady ? "Settle" : "Settle early"}
-      question="Have you settled this execution by hand?"
-      body={{ operation: "workflows.settle", workflow, id, force: !isReady }}
+      question={`Have you settled ${titleOf(data)} by hand?`}
+      {...changing(data, "Settled", { operation: "workflows.settle", force: !isReady })}
     >
       {isReady
         ? WARNING
-        : `It is too early, because ${progress}. Go on only if the rest can neither charge, refund nor ship. ${WARNING}`}
+        : (
+          <AdminText
+            text={`It is too early, because ${progress}. Go on only if the rest can neither charge, refund nor ship. ${WARNING}`}
+          />
+        )}
     </MutationButton>
   )
   return (
@@ -66,7 +72,8 @@ export const UnsettledCard = ({ data: { id, isTerminated, now, workflow }, unset
           ? (
             <>
               <Fact name="Progress" wide>
-                <Badge tone={isReady ? "good" : "warn"}>{isReady ? "ready" : "wait"}</Badge> {progress}
+                <Badge tone={isReady ? "good" : "warn"}>{isReady ? "ready" : "wait"}</Badge>{" "}
+                <AdminText text={progress} />
               </Fact>
               <Fact name="Not seen" wide>
                 jobs, messages, executions of startTx, removed children, and what a step in progress has started
@@ -78,7 +85,7 @@ export const UnsettledCard = ({ data: { id, isTerminated, now, workflow }, unset
               <RelativeTime at={settledAt} now={now} />
             </Fact>
           )}
-        <Fact name="What to do" wide>{advice}</Fact>
+        <Fact name="What to do" wide>{inPageWords(advice)}</Fact>
       </Facts>
       <Table
         label="Requests that were not undone"
@@ -111,6 +118,7 @@ export const UnsettledExecutions = ({ params }: { readonly params: Route["params
       verb="Settle all"
       question={`Have you settled all listed executions of ${workflow} by hand?`}
       body={{ operation: "workflows.settleAll", workflow, listedBefore: new Date(data.now).toJSON() }}
+      successText={(report) => `${workflow}: ${report}`}
     >
       {WARNING} It covers all pages of the list, and skips an execution whose work is unfinished.
     </MutationButton>

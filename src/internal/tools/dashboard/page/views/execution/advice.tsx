@@ -1,0 +1,78 @@
+// What an execution's page says at its top: why the execution makes no progress, and why it cannot be retried. A remedy that
+// changes something else than the execution, such as a dead job, has its button here.
+import type { RetryPreview } from "../../../queries/retry.ts"
+import { AdminText } from "../../adminText.tsx"
+import { jobUrl } from "../../links.tsx"
+import { MutationButton } from "../../mutationButton.tsx"
+import { routeUrl } from "../../route.ts"
+import { withWarning } from "../../warning.tsx"
+import { PauseButton } from "../workflows.tsx"
+import { inPageWords, titleOf } from "./pageWords.ts"
+import { RetryButton } from "./retry.tsx"
+import type { ExecutionPage } from "./shared.ts"
+
+const RemedyButton = ({ data }: { readonly data: ExecutionPage }) => {
+  const { job, kind, message } = data.problem!
+  if (kind === "paused" && message.includes("`jobs resume`")) {
+    return <PauseButton verb="Resume the workflow" row={{ name: data.workflow, isPaused: true }} />
+  }
+  if (job === undefined) return null
+  return kind === "noJob"
+    ? (
+      <MutationButton
+        verb="Remove the job"
+        question={`Remove the damaged job of ${titleOf(data)}?`}
+        body={{ operation: "jobs.remove", ...job }}
+        successText={`Removed the job of ${titleOf(data)}.`}
+      >
+        The execution keeps its history, and can then be resumed.
+      </MutationButton>
+    )
+    : (
+      <>
+        <MutationButton
+          verb="Requeue the job"
+          question={`Requeue the job ${job.id}?`}
+          {...withWarning({ operation: "jobs.requeue", ...job, state: "dead" })}
+        >
+          It will be due immediately, and {titleOf(data)} will receive its result.
+        </MutationButton>{" "}
+        <a href={jobUrl(job)}>Show the job</a>
+      </>
+    )
+}
+
+const RetryAdvice = ({ data, retry }: { readonly data: ExecutionPage; readonly retry: RetryPreview }) => {
+  const { failedChild: child, text, verdict } = retry
+  if (child !== undefined) {
+    return (
+      <p class="problem execution-problem">
+        Its child{" "}
+        <a class="mono" href={routeUrl("execution", { workflow: child.workflow, id: child.id })}>{titleOf(child)}</a>
+        {" "}
+        has failed. Retry that child first, because this execution would get the same failure again.{" "}
+        <RetryButton small verb="Go on with that failure" data={data} />
+      </p>
+    )
+  }
+  // The problem of a stopped execution already says what to do.
+  return verdict === "impossible" && data.status === "failed"
+    ? (
+      <details class="card no-retry">
+        <summary>This execution cannot be retried</summary>
+        <p>{inPageWords(text, [data])}</p>
+      </details>
+    )
+    : null
+}
+
+export const Advice = ({ data, retry }: { readonly data: ExecutionPage; readonly retry: RetryPreview | undefined }) => (
+  <>
+    {data.problem && (
+      <p class="problem execution-problem">
+        <AdminText text={inPageWords(data.problem.message, [data])} /> <RemedyButton data={data} />
+      </p>
+    )}
+    {retry && <RetryAdvice data={data} retry={retry} />}
+  </>
+)
