@@ -22,6 +22,9 @@ import type { Recipient } from "../../storage/target.ts"
 
 const CHECK_MILLIS = 2_000
 
+/** Long enough that a busy process, which would then have to load all states again, does not reach it. */
+const CHECK_TIMEOUT_MILLIS = 10_000
+
 const MAX_IDLE_CHECKS = 30
 
 /** The number of headers that one transaction reads. */
@@ -105,7 +108,7 @@ export class ReadEntries {
     for (const entry of this.#all()) if (++entry.idleChecks > MAX_IDLE_CHECKS) entry.budgetEntry.evict()
     const check = (batch: ReadonlyArray<ReadEntry>) =>
       runTransaction(this.#tenant, (tx) => allReads(batch.map(({ keys }) => tx.get(keys.header, "snapshot")))).pipe(
-        Effect.timeout(CHECK_MILLIS),
+        Effect.timeout(CHECK_TIMEOUT_MILLIS),
         Effect.map((headers) =>
           batch.forEach(({ budgetEntry, version }, index) => {
             if (tryDecode(headers[index])?.version !== version) budgetEntry.evict()
