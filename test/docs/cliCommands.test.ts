@@ -4,6 +4,7 @@ import { Effect, Layer } from "effect"
 import { CliError, CliOutput, Command } from "effect/cli"
 import { environment } from "../../src/internal/tools/cli/platformStubs.ts"
 import { root } from "../../src/internal/tools/cli/rootCommand.ts"
+import { CurrentOutput } from "../../src/internal/tools/cli/terminal/output.ts"
 import { markdown, markdownBlocks, read } from "./documents.ts"
 
 /** Decision records also name commands that were rejected. */
@@ -71,6 +72,7 @@ const findProblems = (mention: Mention) =>
       errors.filter((error) => !isExcused(error, mention))
         .map(({ message }) => `${mention.location}: ${mention.text}: ${message}`)
     ),
+    Effect.provideService(CurrentOutput, { out: { write: () => true }, err: { write: () => true } }),
     Effect.provide(Layer.merge(environment, CliOutput.layerPresenter({ present: () => Effect.void })))
   )
 
