@@ -9,7 +9,9 @@ import { backUp } from "../../../support/races.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { virtualOnly } from "../../../support/suiteTime.ts"
 import { untilTrue } from "../../../support/until.ts"
-import { inTenant, interceptedTenant, makeTests, serverKeys } from "../../support.ts"
+import { inTenant, interceptedTenant, makeTests, serverKeys, type TestServices } from "../../support.ts"
+
+type Step = Effect.Effect<unknown, unknown, TestServices>
 
 let validations = 0
 
@@ -164,7 +166,8 @@ storeSuite((name, backend) => {
         const { run } = yield* openProcess()
         const { restore } = yield* Effect.andThen(fill(100), backUp)
         const { kill } = yield* List.client(address)
-        const steps = [fill(101), restore, kill, fill(102), List.purge({ prefix: [0] }), fill(103)]
+        const purge = List.purge({ prefix: [0] })
+        const steps: ReadonlyArray<Step> = [fill(101), restore, kill, fill(102), purge, fill(103)]
         const lengths = yield* Effect.forEach(steps, (step) => Effect.andThen(step, Effect.all([length, run(length)])))
         assert.deepStrictEqual(lengths, [101, 100, undefined, 102, undefined, 103].map((n) => [n, n]))
       })
@@ -195,7 +198,9 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* run(length), 100)
         yield* lose("List")
         let attempts = 0
-        yield* run(Tenant.transact(Effect.suspend(() => attempts++ === 0 ? readBetween(102) : Effect.void)))
+        yield* run(
+          Tenant.transact(Effect.suspend(() => attempts++ === 0 ? Effect.asVoid(readBetween(102)) : Effect.void))
+        )
         assert.strictEqual(yield* run(length), 100)
         // The reader has another definition, so that it cannot use the writer's entry. Its migration drops one item.
         const migrated = NextList.stateTx([0])
