@@ -2,8 +2,9 @@
 import { useEffect, useState } from "preact/hooks"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
-import { number } from "../format.ts"
+import { number, TIME_ZONE } from "../format.ts"
 import { WORKFLOW_FAMILY } from "../links.tsx"
+import { parseFieldText, toFieldText } from "../localTime.ts"
 import { MutationButton } from "../mutationButton.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
 import { RetryAllButton } from "./execution/retry.tsx"
@@ -124,14 +125,19 @@ export const Workflows = ({ route: { params } }: ViewProps) => {
 }
 
 /** Returns a time as the value of a `datetime-local` input, which is in the browser's time zone. */
-const toLocalInput = (time = ""): string => {
-  const date = new Date(time)
-  const shifted = new Date(date.getTime() - 60_000 * date.getTimezoneOffset())
-  // `toJSON` returns `null` for an invalid date.
-  return (shifted.toJSON() ?? "").slice(0, "YYYY-MM-DDTHH:mm".length)
+const toLocalInput = (time = ""): string =>
+  Number.isNaN(Date.parse(time)) ? "" : toFieldText(Date.parse(time)).replace(" ", "T")
+
+/** Keeps the form from being submitted with a time that the clocks skip, which `Date` would move by an hour. */
+const validateTime = ({ currentTarget: input }: { readonly currentTarget: HTMLInputElement }): void => {
+  const parsed = input.value === "" ? undefined : parseFieldText(input.value)
+  input.setCustomValidity(parsed && "problem" in parsed ? parsed.problem : "")
 }
 
-const TIME_FIELDS = [["startedAfter", "Started after"], ["startedBefore", "Started before"]] as const
+const TIME_FIELDS = [["startedAfter", `Started after (${TIME_ZONE})`], [
+  "startedBefore",
+  `Started before (${TIME_ZONE})`
+]] as const
 
 const TimeFilter = ({ filter, setEdited }: {
   readonly filter: Readonly<Record<string, string | undefined>>
@@ -154,7 +160,7 @@ const TimeFilter = ({ filter, setEdited }: {
     {TIME_FIELDS.map(([name, title]) => (
       <label key={name}>
         <span>{title}</span>
-        <input type="datetime-local" name={name} defaultValue={toLocalInput(filter[name])} />
+        <input type="datetime-local" name={name} defaultValue={toLocalInput(filter[name])} onInput={validateTime} />
       </label>
     ))}
     <button type="submit" class="button primary">Filter</button>
