@@ -23,7 +23,10 @@ import {
 } from "../dashboard/desk.ts"
 
 /** Runs a command, and answers its question with yes after `meanwhile`. Returns all that the command prints. */
-type Confirm = <R>(command: string, meanwhile?: Effect.Effect<unknown, unknown, R>) => Effect.Effect<string, unknown, R>
+type Confirm = <R = never>(
+  command: string,
+  meanwhile?: Effect.Effect<unknown, unknown, R>
+) => Effect.Effect<string, unknown, R>
 
 const test = (
   title: string,
@@ -80,7 +83,7 @@ test("upTo bounds a removal of more than one page, and must be an id", function*
 
 test("servers kill names the events, and is refused if the server has more than the question said", function*(confirm) {
   const desk = yield* startDesk()
-  const timer = desk.castLater("Crash", undefined, { delay: "1 hour" })
+  const timer = desk.castLater("Note", { text: "later" }, { delay: "1 hour" })
   assert.match(yield* confirm("servers kill Desk ada", addDeadLetters(1)), /its events.*has 1 dead letter by now/s)
   assert.include(yield* confirm("servers kill Desk ada", timer), "has 1 timer by now")
   assert.include(yield* confirm("servers kill Desk ada", desk.cast("Hold")), "has 1 message by now")
@@ -89,7 +92,7 @@ test("servers kill names the events, and is refused if the server has more than 
 
 test("servers cancel-timer leaves a timer that was set again", function*(confirm) {
   const desk = yield* startDesk()
-  const set = desk.castLater("Crash", undefined, { delay: "1 hour", id: "close" })
+  const set = desk.castLater("Note", { text: "later" }, { delay: "1 hour", id: "close" })
   yield* set
   assert.include(yield* confirm("servers cancel-timer Desk ada close", set), "has been set again")
   assert.strictEqual((yield* readDesk).timers, 1)
