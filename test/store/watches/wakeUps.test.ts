@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { type Backend, Tenant, Transaction } from "effect-dgen"
+import { NO_KEY } from "../../../src/internal/base/time/testTime.ts"
 import { runTransaction } from "../../../src/internal/store/transaction/retries/retryLoop.ts"
 import { notifySubscribers } from "../../../src/internal/store/watches/keyWatcher.ts"
 import { PollGate, pollingTenants } from "../../../src/internal/store/watches/pollGate.ts"
@@ -142,7 +143,7 @@ race("a watch loop without a watch waits for its backoff or its poll", function*
     tenant,
     (loop) =>
       Effect.forEach(
-        [() => loop.backOff(50), () => loop.pollAfter(50, 0)],
+        [() => loop.backOff(50), () => loop.pollAfter(50, 0, NO_KEY)],
         (work) => atOnce(Effect.flatten(begin(loop.iterate(Effect.sync(work)))))
       )
   )

@@ -16,6 +16,7 @@
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type * as Scheduler from "effect/Scheduler"
+import { getOrCreate } from "../collections/getOrCreate.ts"
 import { memoizeAcrossCopies } from "../platform/acrossCopies.ts"
 import {
   addSleeper,
@@ -40,10 +41,25 @@ const IDLE_MILLIS = 100
 /** More than the resolution of a floating-point time. */
 const ROUNDING_ERROR_MILLIS = 0.001
 
+/** Selects the keys in which a poll looks for what background work has written (`polling.ts`). */
+export type Concern = (key: Uint8Array) => boolean
+
+/** The concern of a poll that only repairs faults, and so is resumed by the test alone. */
+export const NO_KEY: Concern = () => false
+
+/** The concern of a poll that every write resumes. */
+export const ANY_KEY: Concern = () => true
+
+/** The time of the latest write of a concern, and the polls that wait for the next one. */
+interface Writes {
+  lastNanos: bigint
+  readonly listeners: Set<() => void>
+}
+
 export class TestTime {
   readonly #clock: TestClockInternals
   readonly #dispatcher: Scheduler.SchedulerDispatcher
-  readonly #writeListeners = new Set<() => void>()
+  readonly #writesByConcern = new Map<Concern, Writes>()
   #lastWriteNanos: bigint
   #hasBarrier = false
   #quietTasks = 0
@@ -89,25 +105,45 @@ export class TestTime {
     })
   }
 
-  recordWrite(): void {
+  /** Records a commit. `isConcerned` selects the polls that it resumes. */
+  recordWrite(isConcerned: (concern: Concern) => boolean): void {
     this.#quietTasks = 0
     this.#lastWriteNanos = this.#clock.monotonicTimeNanosUnsafe()
-    const listeners = [...this.#writeListeners]
-    this.#writeListeners.clear()
+    const listeners: Array<() => void> = []
+    for (const [concern, writes] of this.#writesByConcern) {
+      if (!isConcerned(concern)) continue
+      writes.lastNanos = this.#lastWriteNanos
+      for (const listener of writes.listeners) listeners.push(listener)
+      writes.listeners.clear()
+    }
     for (const listener of listeners) listener()
   }
 
-  /** Returns whether a transaction has written in the last `millis` of the clock's time, or at the current time. */
-  hasWrittenWithin(millis: number): boolean {
-    return Number(this.#clock.monotonicTimeNanosUnsafe() - this.#lastWriteNanos) <= millis * 1_000_000
+  /** Returns whether a concern has had a write in the last `millis` of the clock's time, or at the current time. */
+  hasWrittenWithin(concern: Concern, millis: number): boolean {
+    return Number(this.#clock.monotonicTimeNanosUnsafe() - this.#writesOf(concern).lastNanos) <= millis * 1_000_000
   }
 
-  /** Calls `listener` once, after the next write. Returns a function that removes it. */
-  onNextWrite(listener: () => void): () => void {
-    this.#writeListeners.add(listener)
+  /** Calls `listener` once, after the next write of a concern. Returns a function that removes it. */
+  onNextWrite(concern: Concern, listener: () => void): () => void {
+    const { listeners } = this.#writesOf(concern)
+    listeners.add(listener)
     return () => {
-      this.#writeListeners.delete(listener)
+      listeners.delete(listener)
     }
+  }
+
+  /** Stops recording the writes of a concern whose poll has ended, unless it is shared. */
+  forget(concern: Concern): void {
+    if (concern !== NO_KEY && concern !== ANY_KEY) this.#writesByConcern.delete(concern)
+  }
+
+  /** The keys of earlier writes are not kept, so a new concern counts the latest write as its own. */
+  #writesOf(concern: Concern): Writes {
+    return getOrCreate(this.#writesByConcern, concern, () => ({
+      lastNanos: this.#lastWriteNanos,
+      listeners: new Set()
+    }))
   }
 
   /** `heldSinceMillis` is the real time at which the barrier that this one replaces began to hold the clock. */

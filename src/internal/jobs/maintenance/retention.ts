@@ -21,6 +21,7 @@ import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -32,6 +33,7 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { type RunBatch, startSweeper } from "../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
+import { JobType } from "../definition/layout.ts"
 import { elementToMapKey, genericModel, getJobKeys, type JobTypeModel } from "../definition/model.ts"
 import { labelsOfType } from "../definition/typeNames.ts"
 import { extendRetention, readRetention } from "../storage/manifest.ts"
@@ -64,6 +66,11 @@ const localWorkers = memoizeAcrossCopies(
   "localWorkers",
   (_tenant: TenantRuntime) => new Set<{ readonly model: JobTypeModel }>()
 )
+
+/** Returns whether a key belongs to a job type that has no worker in the tenant layer. */
+const isOfTypeWithoutWorker = (tenant: TenantRuntime, key: Uint8Array): boolean =>
+  Ranges.inSubtree(key, JobType.prefix(tenant.prefix, [])) &&
+  ![...localWorkers(tenant)].some(({ model }) => Ranges.inSubtree(key, getJobKeys(tenant.prefix, model.type).prefix))
 
 /** Returns the map keys of the types for which a process has registered a worker, unless it has long been silent. */
 const readWorkerTypes = Effect.fnUntraced(function*(tx: Attempt) {
@@ -137,6 +144,7 @@ export const startRetentionSweeper = (
     name,
     firstPollMillis: minDelayMillis,
     pollMillis: Math.min(MAX_DELAY_MILLIS, maxDelayMillis),
+    concern: (key) => isOfTypeWithoutWorker(tenant, key),
     // A job that cannot be removed stays due, and must not start the next pass at once.
     pass: Effect.fnUntraced(function*(batch) {
       if (sweeper.beforePass !== undefined) yield* sweeper.beforePass(batch)

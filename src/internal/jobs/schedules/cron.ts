@@ -46,6 +46,7 @@ import { logFinalFailure } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { capSleep, sleepUntil } from "../../base/time/clock.ts"
 import { sleepBeforePoll } from "../../base/time/polling.ts"
+import { NO_KEY } from "../../base/time/testTime.ts"
 import { addIdleCheck, dueUnlessBusy } from "../../store/tenant/idleChecks.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import { registerName } from "../../store/tenant/names.ts"
@@ -369,7 +370,7 @@ const transactIteration = (
     return { ...result, watches }
   }))
   // Under a `TestClock`, polls of the store are dormant until something is written. Most iterations write only the
-  // heartbeat, so `isPoll` keeps them from resuming the polls. If one adds a job, the worker that claims it does so.
+  // heartbeat, so `isPoll` keeps them from resuming the polls. If one adds a job, the claim of that job counts as a write.
   return transact(tenant, body, { isPoll: true })
 }
 
@@ -384,7 +385,9 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
     if (isCatchingUp) return Effect.void
     const changes = watches.map(([watch, observed]) => watch.awaitChange(observed))
     // No notification says that another process has recreated a removed schedule.
-    const sleep = wakeAtMillis === Infinity ? sleepBeforePoll(heartbeatInterval(schedule)) : sleepUntil(wakeAtMillis)
+    const sleep = wakeAtMillis === Infinity
+      ? sleepBeforePoll(heartbeatInterval(schedule), NO_KEY)
+      : sleepUntil(wakeAtMillis)
     return Effect.raceAllFirst([Effect.andThen(sleep, backoff.wait), ...changes])
   }
   const iteration = Effect.flatMap(Effect.timed(step), ([duration, result]) => {

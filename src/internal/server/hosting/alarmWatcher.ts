@@ -29,8 +29,10 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { keyAfter } from "../../base/encoding/singleKey.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { isPollDormant } from "../../base/time/polling.ts"
 import { readNotificationCounts } from "../../queue/notificationLog.ts"
 import { getIndexKeys, hash, type IndexKeys, SHARD_COUNT } from "../../queue/readyIndex.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -204,9 +206,15 @@ export class AlarmWatcher {
     return withWatchLoop(this.#tenant, (loop) => {
       this.#loop = loop
       const gate = new PollGate(this.#tenant)
-      const step = Effect.flatMap(Clock.currentTimeMillis, (now) => {
-        const isPoll = Math.abs(now - this.#pollMillis) >= POLL_MILLIS
-        if (isPoll || this.#needsScan) this.#pollMillis = now
+      const { prefix } = Alarms.of(this.#indexes)
+      // Only a poll tells this host of the alarms that it must cover for another host.
+      const concern = (key: Uint8Array) =>
+        this.#placement().shards.length < SHARD_COUNT && Ranges.inSubtree(key, prefix)
+      const step = Clock.clockWith((clock) => {
+        const now = clock.currentTimeMillisUnsafe()
+        const elapsedMillis = Math.abs(now - this.#pollMillis)
+        const isPoll = elapsedMillis >= POLL_MILLIS && !isPollDormant(clock, concern, elapsedMillis)
+        if (elapsedMillis >= POLL_MILLIS || this.#needsScan) this.#pollMillis = now
         if (this.#needsScan || (isPoll && gate.tryPoll(POLL_MILLIS))) return this.#runAndReplan(this.#scan())
         const shards = [...this.#shards.values()]
         const due = shards.filter(({ readAtMillis }) => readAtMillis <= now)
@@ -215,7 +223,7 @@ export class AlarmWatcher {
         this.#readAtMillis = Math.min(...shards.map(({ readAtMillis }) => readAtMillis))
         const sincePollMillis = Math.abs(now - this.#pollMillis)
         loop.wakeAfter(this.#readAtMillis - now)
-        loop.pollAfter(POLL_MILLIS - sincePollMillis, sincePollMillis)
+        loop.pollAfter(POLL_MILLIS - sincePollMillis, sincePollMillis, concern)
         return Effect.void
       })
       return backgroundLoop(

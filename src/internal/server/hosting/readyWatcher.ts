@@ -40,6 +40,7 @@ import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop
 import { allReads } from "../../base/runtime/eager.ts"
 import type { SharedClass } from "../../base/scheduling/workClass.ts"
 import { sleepBeforePoll } from "../../base/time/polling.ts"
+import { NO_KEY } from "../../base/time/testTime.ts"
 import { decodeLogEntry, type LogName, readAppendCounts, requestScan } from "../../queue/notificationLog.ts"
 import { hash, type IndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
 import * as Table from "../../store/table/table.ts"
@@ -204,7 +205,7 @@ export class ReadyWatcher {
       })
     })
     const scheduleScan = Effect.map(
-      sleepBeforePoll(POLL_INTERVAL_MILLIS),
+      sleepBeforePoll(POLL_INTERVAL_MILLIS, NO_KEY),
       () => {
         if (pollGate.tryPoll(POLL_INTERVAL_MILLIS)) this.#needsScan.openUnsafe()
       }

@@ -21,6 +21,7 @@ import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { sleepBeforePoll } from "../../base/time/polling.ts"
+import { ANY_KEY, NO_KEY } from "../../base/time/testTime.ts"
 import { CurrentTenantStarter } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import { isPausedIn } from "../tenant/workGate.ts"
@@ -105,8 +106,10 @@ const start = Effect.fnUntraced(function*(tenant: TenantRuntime, source: Removal
     lastSample = { ...lastSample, isLate: late.length > 0, nextExpiryMillis }
     report(late.filter(({ isPaused }) => !isPaused))
   })
+  // The gauge must fall when background work has removed the overdue data.
+  const sleep = Effect.suspend(() => sleepBeforePoll(INTERVAL_MILLIS, lastSample.isLate ? ANY_KEY : NO_KEY))
   // The loops that do the work already log the failures of the store.
-  const step = Effect.andThen(sleepBeforePoll(INTERVAL_MILLIS), Effect.ignore(sample))
+  const step = Effect.andThen(sleep, Effect.ignore(sample))
   yield* forkScopedClean(backgroundLoop({ component: "expiry", name: "sampling the expired data" }, step))
 })
 

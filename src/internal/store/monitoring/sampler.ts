@@ -20,6 +20,7 @@ import { backgroundLoop, type RetryOptions } from "../../base/runtime/background
 import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
 import { monotonicTimeMillis } from "../../base/time/clock.ts"
 import { sleepBeforePoll } from "../../base/time/polling.ts"
+import { ANY_KEY } from "../../base/time/testTime.ts"
 import type { Keyspace } from "../transaction/attempt/attempt.ts"
 
 /** Work that ends within this time causes no read. */
@@ -72,6 +73,6 @@ const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler
     if (!mayHaveBacklog()) return
     yield* sampleAndSleep
     const quietMillis = Math.min(MAX_QUIET_MILLIS, Math.ceil(QUIET_SHARE * (nowMillis - requestedMillis)))
-    yield* Effect.raceFirst(request.await, sleepBeforePoll(quietMillis))
+    yield* Effect.raceFirst(request.await, sleepBeforePoll(quietMillis, ANY_KEY))
   }
 })

@@ -27,7 +27,7 @@
  *    therefore takes a new id whenever the store may have such a leftover row: after a failed deletion, and after a
  *    restore or a failover. Its users then write their rows again.
  * 6. A test that skips a month must not run a month of heartbeats. Under a `TestClock`, they are therefore _dormant_
- *    while the test writes nothing (`base/time/polling.ts`). After its last write, they continue just long enough for a
+ *    while nothing is written (`base/time/polling.ts`). After the last write, they continue just long enough for a
  *    failed layer to expire, and then all layers stop together. A dormant layer counts as alive.
  * 7. While the process's clock is too far from the store's, the row says that the layer is `unready` (alive, but unfit
  *    for traffic), and is written every `RETRY_MILLIS`.
@@ -46,8 +46,9 @@ import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
-import { arePollsDormant } from "../../base/time/polling.ts"
+import { isPollDormant } from "../../base/time/polling.ts"
 import { observeSilence, type Silence } from "../../base/time/silence.ts"
+import { ANY_KEY, NO_KEY } from "../../base/time/testTime.ts"
 import { makeIdSource } from "../table/limits.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { runTransaction, transact } from "../transaction/retries/retryLoop.ts"
@@ -340,6 +341,8 @@ export class BackendHeartbeat {
     const intervalMillis = Math.min(...timeouts) / HEARTBEATS_PER_TIMEOUT
     this.#intervalMillis = intervalMillis
     const dormantAfterMillis = hasPeers ? Math.max(...timeouts) + 2 * intervalMillis : LIVENESS_MILLIS
+    // Any write can leave work for a peer that has failed.
+    const concern = hasPeers ? ANY_KEY : NO_KEY
     const isRenewal = this.#now() - this.#renewedMillis >= RENEWAL_MILLIS
     const dormant = dormantUntil(this.#clock)
     if (dormant.get(this.id) === Infinity) dormant.set(this.id, this.#clock.currentTimeMillisUnsafe())
@@ -348,7 +351,7 @@ export class BackendHeartbeat {
       hasPeers || isRenewal || reportsClock ? this.#writeAndCheckPeers(successors) : Effect.void,
       {
         onFailure: (error) => {
-          loop.pollAfter(Math.min(intervalMillis, RETRY_MILLIS), LIVENESS_MILLIS)
+          loop.pollAfter(Math.min(intervalMillis, RETRY_MILLIS), LIVENESS_MILLIS, ANY_KEY)
           return logDebug("failed to write the heartbeat", error)
         },
         onSuccess: () =>
@@ -361,8 +364,9 @@ export class BackendHeartbeat {
             const delays = notYetLive.map(([id]) => Math.max(INITIAL_INTERVAL_MILLIS, this.silenceOf(id)))
             if (reportsClock) delays.push(RETRY_MILLIS)
             const renewalMillis = Math.ceil(this.#renewedMillis + RENEWAL_MILLIS - this.#now())
-            if (arePollsDormant(this.#clock, dormantAfterMillis)) dormant.set(this.id, Infinity)
-            loop.pollAfter(Math.min(hasPeers ? intervalMillis : Infinity, renewalMillis, ...delays), dormantAfterMillis)
+            if (isPollDormant(this.#clock, concern, dormantAfterMillis)) dormant.set(this.id, Infinity)
+            const delayMillis = Math.min(hasPeers ? intervalMillis : Infinity, renewalMillis, ...delays)
+            loop.pollAfter(delayMillis, dormantAfterMillis, concern)
           })
       }
     )

@@ -20,9 +20,9 @@ import * as Latch from "effect/Latch"
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { logDebug, logWarning } from "../../base/telemetry/logging.ts"
-import { awaitPollsActive } from "../../base/time/polling.ts"
+import { awaitPollActive } from "../../base/time/polling.ts"
 import { setUnreferencedTimeout } from "../../base/time/sharedTimers.ts"
-import { getTestTime } from "../../base/time/testTime.ts"
+import { ANY_KEY, getTestTime } from "../../base/time/testTime.ts"
 import { CurrentTenantStarter, type TenantStarter } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
@@ -85,7 +85,7 @@ const check = Effect.fnUntraced(
       const finding: Finding = yield* lookOnce
       // A transaction calls `expectRole` before it commits, so this read may not have seen its work.
       if (finding === "settled" && !hasNewWork.isOpen()) return forget()
-      if (finding === "unfinished") yield* awaitPollsActive
+      if (finding === "unfinished") yield* awaitPollActive(ANY_KEY)
       if (typeof finding === "number") yield* Effect.raceFirst(hasNewWork.await, sleep(clock, finding))
       misses = finding === "missing" ? misses + 1 : 0
     }

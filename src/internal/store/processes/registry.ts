@@ -22,6 +22,8 @@
  * 4. The transaction of the first role deletes expired roles, because a process in a crash loop never renews its
  *    record.
  */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
@@ -30,6 +32,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
+import { resumePolls } from "../../base/time/polling.ts"
 import { registryPrefix } from "../tenant/layout.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
@@ -128,6 +131,8 @@ class Registration implements HeartbeatUser {
     this.#roles.delete(id)
     this.#changes++
     this.#requestRenewal()
+    // A renewal is a poll, whose write resumes no other. But a worker that stops leaves its finished jobs to one.
+    resumePolls(Context.get(this.#tenant.context, Clock.Clock))
   }
 
   /** The heartbeat has a new id, which the process record must name. */

@@ -11,7 +11,7 @@
  *
  * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
  *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Under a `TestClock`,
- *    polls pause until the next write, even in the middle of a scan, but a due time has its own timer.
+ *    polls pause until a write concerns them, even in the middle of a scan, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting sleeps, and so leaves the work to the process that it conflicts with.
  * 4. Passes and batches wait while the tenant is paused or the clock is wrong (`workGate.ts`).
@@ -30,6 +30,7 @@ import { backgroundLoop, cappedBackoff, type RetryOptions } from "../../base/run
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
 import { sleepAfterContention } from "../../base/time/clock.ts"
+import { type Concern, NO_KEY } from "../../base/time/testTime.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isCausedByTransaction } from "../transaction/failures.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
@@ -63,6 +64,11 @@ export interface Sweeper extends BatchOptions, Omit<RetryOptions, "retry"> {
   readonly pass: (batch: RunBatch, loop: WatchLoop) => Effect.Effect<number, BackendError>
   /** The time between passes that look for work of which the process is not notified. Such passes watch no key. */
   readonly pollMillis?: number
+  /**
+   * The keys in which background work can leave something for a poll to find. Under a `TestClock`, their writes resume
+   * the polls (`base/time/polling.ts`). Default: none.
+   */
+  readonly concern?: Concern
   /** Whether that time varies by a fifth, so that processes do not poll together. */
   readonly isJittered?: boolean
   /** The longest time from a commit to the next poll, however many tenants the process has. */
@@ -158,7 +164,7 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
       const millis = isJittered
         ? Math.round(pollIntervalMillis * (yield* Random.nextBetween(0.8, 1.2)))
         : pollIntervalMillis
-      loop.pollAfter(millis, 0)
+      loop.pollAfter(millis, 0, sweeper.concern ?? NO_KEY)
     })
     const run = backgroundLoop(
       { ...sweeper, retry: pollMillis ? POLL_RETRY : undefined },

@@ -33,8 +33,9 @@ import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { Coalescer, type CoalescerOptions } from "../../base/runtime/coalescer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
-import { arePollsDormant, setTimeoutAfterWrite } from "../../base/time/polling.ts"
+import { isPollDormant, setTimeoutAfterWrite } from "../../base/time/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
+import { ANY_KEY } from "../../base/time/testTime.ts"
 import { WatchBuckets } from "../tenant/layout.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
 import { transact } from "../transaction/retries/retryLoop.ts"
@@ -226,8 +227,8 @@ export class KeyWatcher {
       group.entries.clear()
       group.cancelTimer = undefined
     }
-    group.cancelTimer = arePollsDormant(clock, POLL_INTERVAL_MILLIS)
-      ? setTimeoutAfterWrite(clock, context, group.delayMillis, poll)
+    group.cancelTimer = isPollDormant(clock, ANY_KEY, POLL_INTERVAL_MILLIS)
+      ? setTimeoutAfterWrite(clock, context, ANY_KEY, group.delayMillis, poll)
       : setSharedTimeout(clock, context, group.delayMillis, EXACT_RESOLUTION, poll)
   }
 

@@ -35,9 +35,9 @@ import { systemClock } from "../../base/platform/effectInternals.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
-import { arePollsDormant, setTimeoutAfterWrite } from "../../base/time/polling.ts"
+import { isPollDormant, setTimeoutAfterWrite } from "../../base/time/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
-import { getTestTime } from "../../base/time/testTime.ts"
+import { ANY_KEY, type Concern, getTestTime, NO_KEY } from "../../base/time/testTime.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { transact } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
@@ -106,8 +106,8 @@ export class WatchLoop {
   #failure: BackendError | undefined
   /** The monotonic time that the current iteration has set with `wakeAfter`. */
   #deadlineMillis: number | undefined
-  /** The delay that the current iteration has passed to `pollAfter`, if it starts only with the next write. */
-  #dormantPollMillis = Infinity
+  /** What the current iteration has passed to `pollAfter`, if the delay starts only with a later write. */
+  #dormantPoll: { readonly millis: number; readonly concern: Concern } | undefined
   /** Whether the current iteration is a poll, which must not rely on the watches. */
   #isPoll = false
   /** The monotonic time of the next poll. It is `Infinity` while none is scheduled, and `-Infinity` once it is due. */
@@ -116,6 +116,8 @@ export class WatchLoop {
   #polledMillis = 0
   /** Whether the watch that determined `#pollAtMillis` cannot be lost. */
   #isReliable = false
+  /** The concern that was last passed to `pollAfter`. */
+  #concern: Concern | undefined
   /** Cancels the timers of the wait in progress. */
   #cancelTimer: (() => void) | undefined
   /** Cancels the real timer that the current iteration has set with `backOff`. */
@@ -210,13 +212,14 @@ export class WatchLoop {
   }
 
   /**
-   * Like `wakeAfter`, for a periodic check. Under a `TestClock`, such a check is _dormant_ once nothing was written for
-   * `lingerMillis`: it waits for the next write. A test that skips a month would otherwise run all of that month's
-   * checks (`base/time/polling.ts`).
+   * Like `wakeAfter`, for the loop's one periodic check. Under a `TestClock`, that check is _dormant_ once no write has
+   * concerned it for `lingerMillis`: it waits for the next such write. A test that skips a month would otherwise run all
+   * of that month's checks (`base/time/polling.ts`).
    */
-  pollAfter(millis: number, lingerMillis: number): void {
-    const isDormant = arePollsDormant(this.#clock, lingerMillis)
-    if (isDormant) this.#dormantPollMillis = Math.min(this.#dormantPollMillis, millis)
+  pollAfter(millis: number, lingerMillis: number, concern: Concern): void {
+    this.#concern = concern
+    const isDormant = isPollDormant(this.#clock, concern, lingerMillis)
+    if (isDormant) this.#dormantPoll = { millis, concern }
     this.wakeAfter(isDormant ? Infinity : millis)
   }
 
@@ -228,6 +231,7 @@ export class WatchLoop {
 
   /** Cancels all watches and listeners. */
   close(): void {
+    if (this.#concern !== undefined) getTestTime(this.#clock)?.forget(this.#concern)
     this.#cancelBackoff?.()
     for (const [keyString, watched] of this.#keys) this.#remove(keyString, watched)
   }
@@ -274,7 +278,7 @@ export class WatchLoop {
     this.#cancelBackoff = undefined
     this.#failure = undefined
     this.#deadlineMillis = undefined
-    this.#dormantPollMillis = Infinity
+    this.#dormantPoll = undefined
     let keepsWatch = false
     for (const watched of this.#keys.values()) {
       watched.isStillWanted = false
@@ -355,7 +359,9 @@ export class WatchLoop {
     const fallBack = () => this.#fallBack()
     const deadlineMillis = this.#deadlineMillis ?? Infinity
     const fallbackMillis = this.#pollAtMillis - this.#now()
-    const isFallbackDormant = fallbackMillis < Infinity && arePollsDormant(clock, this.#now() - this.#polledMillis)
+    const fallbackConcern = this.#isReliable ? NO_KEY : ANY_KEY
+    const isFallbackDormant = fallbackMillis < Infinity &&
+      isPollDormant(clock, fallbackConcern, this.#now() - this.#polledMillis)
     const fallbackAtMillis = isFallbackDormant ? Infinity : this.#pollAtMillis
     let cancel: (() => void) | undefined
     if (deadlineMillis < fallbackAtMillis) {
@@ -364,14 +370,17 @@ export class WatchLoop {
       cancel = setSharedTimeout(clock, context, fallbackMillis, TIMER_RESOLUTION_MILLIS, fallBack)
     }
 
-    // Under a `TestClock`, a dormant poll has a second timer, which waits for the next write.
-    const dormantMillis = Math.min(this.#dormantPollMillis, isFallbackDormant ? fallbackMillis : Infinity)
-    if (dormantMillis === Infinity) return cancel
-    const poll = dormantMillis === fallbackMillis ? fallBack : wake
-    const cancelPoll = setTimeoutAfterWrite(clock, context, dormantMillis, poll)
+    // Under a `TestClock`, each dormant poll has a further timer, which waits for a write.
+    const poll = this.#dormantPoll
+    if (poll === undefined && !isFallbackDormant) return cancel
+    const cancelPoll = poll && setTimeoutAfterWrite(clock, context, poll.concern, poll.millis, wake)
+    const cancelFallback = isFallbackDormant
+      ? setTimeoutAfterWrite(clock, context, fallbackConcern, fallbackMillis, fallBack)
+      : undefined
     return () => {
       cancel?.()
-      cancelPoll()
+      cancelPoll?.()
+      cancelFallback?.()
     }
   }
 }

@@ -21,6 +21,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import * as Counters from "../../../base/encoding/counters.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { logError, logWarning } from "../../../base/telemetry/logging.ts"
 import { ChangeTimer, monotonicTimeMillis } from "../../../base/time/clock.ts"
@@ -108,13 +109,21 @@ const readUnknownTags = Effect.fnUntraced(function*(tx: Attempt, definition: Def
   return claimCounts
 })
 
+/** What the last pass has found of the tags that this version does not declare. */
+interface UnknownTags {
+  exist: boolean
+  readonly stalledTags: Map<string, ChangeTimer>
+}
+
 /** Checks the actions whose tags this version does not declare. Returns the time at which the next grace period ends. */
 const checkUnknownTags = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   definition: Definition,
-  stalledTags: Map<string, ChangeTimer>
+  unknown: UnknownTags
 ): Effect.fn.Return<number, BackendError> {
   const unknownTags = yield* runTransaction(tenant, (tx) => readUnknownTags(tx, definition))
+  const { stalledTags } = unknown
+  unknown.exist = unknownTags.size > 0
   const now = yield* monotonicTimeMillis
   let waitMillis = Infinity
   for (const [tag, claimCount] of unknownTags) {
@@ -189,12 +198,15 @@ const repairHeads = Effect.fnUntraced(function*(tenant: TenantRuntime, definitio
 /** Runs the janitor until it is interrupted. */
 export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
   Effect.suspend(() => {
-    const stalledTags = new Map<string, ChangeTimer>()
+    const unknown: UnknownTags = { exist: false, stalledTags: new Map() }
+    const headsPrefix = Heads.in(tenant.prefix, [definition.name]).prefix
     return runSweeper(tenant, {
       component: "jobs",
       name: `${definition.name}: the periodic check for stuck durable actions`,
       pollMillis: INTERVAL_MILLIS,
+      // The jobs of an unknown tag can stall without a change of the heads.
+      concern: (key) => unknown.exist || Ranges.inSubtree(key, headsPrefix),
       isJittered: true,
-      pass: () => Effect.tap(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))
+      pass: () => Effect.tap(checkUnknownTags(tenant, definition, unknown), repairHeads(tenant, definition))
     })
   })

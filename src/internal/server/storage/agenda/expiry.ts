@@ -21,6 +21,7 @@
 import * as Effect from "effect/Effect"
 import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { MAX_CLEANUP_ITEMS } from "../../../base/scheduling/workClass.ts"
 import { recordMetric } from "../../../base/telemetry/defects.ts"
@@ -85,6 +86,7 @@ export const runExpiry = (
   getShards?: () => ReadonlyArray<number>
 ): Effect.Effect<never> => {
   const { idempotencyRetentionMillis: retentionMillis, name } = definition
+  const indexPrefix = wakeKey(tenant, name)
   return runSweeper(tenant, {
     component: "expiry",
     name: `${name}: the deletion of expired idempotency records and records of waiting callers`,
@@ -95,7 +97,8 @@ export const runExpiry = (
     // A poll then finds a new record by the time that it expires.
     maxPollMillis: Math.max(POLL_INTERVAL_MILLIS, retentionMillis),
     minDelayMillis: Math.min(MAX_DELAY_MILLIS, Math.max(MIN_DELAY_MILLIS, retentionMillis / 10)),
-    wakeKey: wakeKey(tenant, name),
+    wakeKey: indexPrefix,
+    concern: (key) => Ranges.inSubtree(key, indexPrefix),
     pass: (batch) =>
       Effect.flatMap(
         batch((tx, limit) => sweep(tx, definition, getShards?.(), tx.pageSize(limit))),

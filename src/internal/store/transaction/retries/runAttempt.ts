@@ -24,7 +24,8 @@ import type { DriverTransaction } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
 import { confirmReads } from "../../../backend/shared/confirmReads.ts"
 import { evaluateEager, isResolved } from "../../../base/runtime/eager.ts"
-import { getTestTime } from "../../../base/time/testTime.ts"
+import type { WorkClass } from "../../../base/scheduling/workClass.ts"
+import { getTestTime, type TestTime } from "../../../base/time/testTime.ts"
 import { Attempt, type Keyspace } from "../attempt/attempt.ts"
 import { type FoundRequests, readRequests } from "../contention/backoffRequest.ts"
 import { needsReservation, Reservation } from "../contention/reservation.ts"
@@ -120,10 +121,17 @@ const openAttempt = <A, E>(state: TransactionState<A, E>, driver: DriverTransact
   const testTime = getTestTime(state.clock)
   if (testTime !== undefined && state.options.isPoll !== true) {
     tx.onCommit.push(() => {
-      if (tx.hasWrites) testTime.recordWrite()
+      if (tx.hasWrites) recordTestWrite(testTime, tx, workClass)
     })
   }
   return tx
+}
+
+/** Resumes the polls that a commit concerns (`base/time/polling.ts`). Its class tells whether the test has made it. */
+const recordTestWrite = (testTime: TestTime, tx: Attempt, workClass: WorkClass): void => {
+  if (workClass === "request" || workClass === "interactive") return testTime.recordWrite(() => true)
+  const keys = tx.toCommitRequest().mutations.map((mutation) => "key" in mutation ? mutation.key : mutation.begin)
+  testTime.recordWrite((concern) => keys.some(concern))
 }
 
 const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, restore: Restore): Outcome<A, E> => {

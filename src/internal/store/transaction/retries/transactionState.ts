@@ -75,8 +75,8 @@ export interface TransactionOptions<A> {
   /** Whether the body can run the application's code, which strict mode then checks (`strictMode.ts`). */
   readonly runsUserCode?: boolean
   /**
-   * Whether a periodic check (a _poll_) runs the transaction. Under a `TestClock`, polls are dormant until the next
-   * write, and their own writes do not count (`base/time/polling.ts`).
+   * Whether a periodic check (a _poll_) runs the transaction. Under a `TestClock`, polls are dormant until a write
+   * concerns them, and their own writes do not count (`base/time/polling.ts`).
    */
   readonly isPoll?: boolean
 }
