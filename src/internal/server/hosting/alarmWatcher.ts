@@ -100,8 +100,18 @@ class ShardAlarms {
   }
 
   /** Schedules a check of another host's alarm, unless an earlier one is pending. */
-  checkPeerAt(atMillis: number, { rawKey }: AlarmRow): void {
+  #checkPeerAt(atMillis: number, { rawKey }: AlarmRow): void {
     if (atMillis < (this.#peerCheck?.atMillis ?? Infinity)) this.#peerCheck = { key: rawKey, atMillis }
+  }
+
+  /**
+   * Schedules a check of the first alarm that a scan has found in another host's shard. It replaces the check of an alarm
+   * that has gone, after which no check would be left, because the next scan reads the shard only after a notification.
+   */
+  checkFirstAlarm(first: AlarmRow, now: number): void {
+    const hasGone = this.#peerCheck !== undefined && Tuple.compareBytes(this.#peerCheck.key, first.rawKey) < 0
+    if (hasGone && !this.#isCoveringForPeer) this.#peerCheck = undefined
+    this.#checkPeerAt(Math.max(dueMillisOf(first), now) + LATE_MILLIS, first)
   }
 
   /** Returns the bounds of the next read. Notifications from now on count for the read after it. */
@@ -143,8 +153,8 @@ class ShardAlarms {
     const [late, [next]] = Array.span(others, (row) => isPeerLate && dueMillisOf(row) + LATE_MILLIS <= now)
     this.#isCoveringForPeer = late.length > 0
     if (next === undefined) return late
-    if (isPeerLate) this.checkPeerAt(dueMillisOf(next) + LATE_MILLIS, next)
-    else if (isOwnShard) this.checkPeerAt(Math.max(dueMillisOf(next), now) + LATE_MILLIS, next)
+    if (isPeerLate) this.#checkPeerAt(dueMillisOf(next) + LATE_MILLIS, next)
+    else if (isOwnShard) this.#checkPeerAt(Math.max(dueMillisOf(next), now) + LATE_MILLIS, next)
     return late
   }
 }
@@ -263,7 +273,7 @@ export class AlarmWatcher {
       for (const [shard, [first]] of shards.entries()) {
         if (first === undefined) continue
         if (this.#placement().shards.includes(shard)) this.#shard(shard).wakeAt(dueMillisOf(first))
-        else this.#shard(shard).checkPeerAt(Math.max(dueMillisOf(first), now) + LATE_MILLIS, first)
+        else this.#shard(shard).checkFirstAlarm(first, now)
       }
     })
   }
