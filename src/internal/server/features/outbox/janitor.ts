@@ -199,13 +199,17 @@ const repairHeads = Effect.fnUntraced(function*(tenant: TenantRuntime, definitio
 export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
   Effect.suspend(() => {
     const unknown: UnknownTags = { exist: false, stalledTags: new Map() }
-    const headsPrefix = Heads.in(tenant.prefix, [definition.name]).prefix
+    // A damaged job can end without a change of its head.
+    const prefixes = [
+      Heads.in(tenant.prefix, [definition.name]).prefix,
+      ...Array.from(getActionJobModels(definition).values(), ({ type }) => getJobKeys(tenant.prefix, type).prefix)
+    ]
     return runSweeper(tenant, {
       component: "jobs",
       name: `${definition.name}: the periodic check for stuck durable actions`,
       pollMillis: INTERVAL_MILLIS,
       // The jobs of an unknown tag can stall without a change of the heads.
-      concern: (key) => unknown.exist || Ranges.inSubtree(key, headsPrefix),
+      concern: (key) => unknown.exist || prefixes.some((prefix) => Ranges.inSubtree(key, prefix)),
       isJittered: true,
       pass: () => Effect.tap(checkUnknownTags(tenant, definition, unknown), repairHeads(tenant, definition))
     })
