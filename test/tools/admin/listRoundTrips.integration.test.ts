@@ -1,7 +1,7 @@
 /** Counts the round trips of the lists on PostgreSQL. A list must not wait for one for each of its rows. */
 import { assert, describe, it } from "@effect/vitest"
 import { Array as Arr, Effect, Layer, Logger, Schema, type Scope } from "effect"
-import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant } from "effect-dgen"
+import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, type Transaction } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { findMatchesWithStates } from "../../../src/internal/tools/admin/search/search.ts"
 import { indexOperations } from "../../../src/internal/tools/admin/servers/indexes.ts"
@@ -66,8 +66,10 @@ const defineCart = (name: string) => {
 
 const { transact } = Tenant
 
-const eachInTransaction = <A, E, R>(count: number, run: (index: number) => Effect.Effect<A, E, R>) =>
-  Effect.forEach(Arr.chunksOf(range(count), 25), (indexes) => transact(Effect.forEach(indexes, run)))
+const eachInTransaction = <E>(
+  count: number,
+  run: (index: number) => Effect.Effect<unknown, E, Transaction.Transaction>
+) => Effect.forEach(Arr.chunksOf(range(count), 25), (indexes) => transact(Effect.forEach(indexes, run)))
 
 describe("the round trips of lists", () => {
   test(
@@ -139,7 +141,7 @@ describe("the round trips of lists", () => {
         maxRoundTrips: 12
       })
       yield* count("projections", transact(Admin.projections.list()), { rows: 40, maxRoundTrips: 12 })
-      yield* count("indexes", transact(indexOperations.list.call()), { rows: 20, maxRoundTrips: 12 })
+      yield* count("indexes", transact(indexOperations.list.call({})), { rows: 20, maxRoundTrips: 12 })
       const definitions = Effect.map(transact(Admin.tenants.stats()), ({ definitions }) => ({ items: definitions }))
       yield* count("definitions", definitions, { rows: 20, maxRoundTrips: 12 })
       yield* count("processes", Admin.processes.list(), { rows: 1, maxRoundTrips: 12 })
