@@ -17,7 +17,6 @@ const SECTIONS = [
   { text: "Getting started", files: ["README.md", "examples/README.md", "docs/README.md"] },
   ...READING_PATHS,
   { text: "Guides", folder: "docs/guides/" },
-  { text: "Concepts", folder: "docs/concepts/" },
   { text: "How-to guides", folder: "docs/how-to/" },
   { text: "Operations", folder: "docs/operations/" },
   { text: "Reference", folder: "docs/reference/", files: ["CHANGELOG.md", "AGENTS.md"] },

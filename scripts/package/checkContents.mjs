@@ -7,7 +7,7 @@ import { readText } from "../portable.mjs"
 const ALLOWED = [
   /^(?:package\.json|LICENSE|(?:README|AGENTS|CHANGELOG)\.md)$/,
   /^docs\/(?:llms\.txt|operations\/alerts\.yml)$/,
-  /^docs\/(?:README|(?:concepts|guides|how-to|operations|reference)\/[\w-]+)\.md$/,
+  /^docs\/(?:README|(?:guides|how-to|operations|reference)\/[\w-]+)\.md$/,
   /^dist\/.+\.(?:js|d\.ts)$/,
   /^examples\/starter\//
 ]

@@ -1,4 +1,4 @@
-/** Compares the Mermaid pictures of the documents with the code, and with each other. */
+/** Compares the Mermaid pictures of the documents with the code. */
 import { assert, it } from "vitest"
 import { STATES } from "../../src/internal/jobs/definition/layout.ts"
 import { STATUSES } from "../../src/internal/workflows/storage/layout.ts"
@@ -21,12 +21,4 @@ it("the picture of a job's states has the states of the code", () => {
 
 it("the picture of an execution's statuses has the statuses of the code", () => {
   assert.deepStrictEqual(statesOf("docs/guides/operating-workflows.md"), STATUSES.toSorted())
-})
-
-it.each([
-  ["docs/guides/servers.md", "docs/concepts/servers-and-messages.md"],
-  ["docs/guides/actions.md", "docs/concepts/side-effects.md"]
-])("%s shows the same picture as %s", (guide, concept) => {
-  const [copy, original] = [guide, concept].map((page) => picturesOf(page)[0]!.code)
-  assert.strictEqual(copy, original)
 })

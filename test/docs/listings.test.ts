@@ -3,7 +3,7 @@ import { assert, it } from "vitest"
 import { markdown, markdownBlocks, read } from "./documents.ts"
 
 const { lineWidth } = JSON.parse(read(".dprint.json")).markdown as { readonly lineWidth: number }
-const USER_PAGE = /^(?:README|docs\/(?:guides|how-to|concepts|operations|reference)\/.+)\.md$/
+const USER_PAGE = /^(?:README|docs\/(?:guides|how-to|operations|reference)\/.+)\.md$/
 const pages = markdown.filter((file) => USER_PAGE.test(file))
 
 it("every listing of the user's pages fits the site's column", () => {

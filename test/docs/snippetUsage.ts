@@ -136,13 +136,11 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     TunedHost: "await $start(TunedHost)",
     products: `$equal(await $run(products, Store), [["stock", "A-17"]])`,
     killCart: "await $run(killCart, Cart.layerHost(cart))",
-    takeInline: "$equal(await $run(takeInline), 0)"
+    takeInline: "$equal(await $run(takeInline), 0)",
+    Supervised: "await $start(Supervised)"
   },
   "docs/guides/persistence.md": {
     Engine: "await $start(Engine)"
-  },
-  "docs/guides/started-servers.md": {
-    Supervised: "await $start(Supervised)"
   },
   "docs/guides/promises.md": {
     runUntilSigterm: `const server = (await import("node:http")).createServer().listen(0, "127.0.0.1")
