@@ -1,7 +1,7 @@
 /** The part of `transactWith` that runs in the process. A simulated client gives answers that a server rarely does. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Latch, Layer } from "effect"
-import { MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Effect, Latch, Layer, Schema } from "effect"
+import { DgenServer, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { internalsByBackend } from "../../../src/internal/backend/postgres/userTransaction/internals.ts"
 import type { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
 import { toHex } from "../../../src/internal/base/encoding/bytes.ts"
@@ -98,6 +98,16 @@ for (const [description, body, answers, reason] of REFUSALS) {
 race("a call continues the versionstamps of the earlier calls", function*() {
   const { result } = yield* call(withAttempt((tx) => Effect.succeed(tx.nextUserVersion())), { userVersions: 3 })
   assert.strictEqual(result, 3)
+})
+
+race("a call that reads a server's state leaves nothing in the tenant layer", function*() {
+  class Stock extends DgenServer.Service<Stock>()("Stock", { state: Schema.Int, messages: {} }) {}
+  const { scope } = yield* CurrentTenant
+  const countFinalizers = () => scope.state._tag === "Open" ? scope.state.finalizers?.size : undefined
+  const before = countFinalizers()
+  assert.isDefined(before)
+  assert.isUndefined((yield* call(Effect.orDie(Stock.stateTx(["a"])), {})).result)
+  assert.strictEqual(countFinalizers(), before)
 })
 
 race("a call reads unapplied writes in order, and depends on what earlier calls have not overwritten", function*() {

@@ -150,10 +150,11 @@ export class StateCache {
   static of(tenant: TenantRuntime): StateCache {
     const { context, scope, services } = tenant
     if (caches.has(services)) return caches.get(services)!
-    // The transactions of a recovery have no context, and no scope that would empty their cache, so it keeps nothing.
     const cache = new StateCache(tenant, Context.get(context ?? Context.empty(), CurrentCacheBudget))
     caches.set(services, cache)
-    if (scope === undefined) cache.#close()
+    // The transactions of a recovery have no scope that would empty their cache, so it keeps nothing. Each call of
+    // `transactWith` has services of its own, and so a cache, whose finalizer would stay until the tenant layer closes.
+    if (scope === undefined || tenant.isCallerManaged === true) cache.#close()
     else Effect.runFork(Scope.addFinalizer(scope, Effect.sync(() => cache.#close())))
     return cache
   }
