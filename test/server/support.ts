@@ -73,6 +73,8 @@ export interface BackendHooks {
   readonly gets?: (key: Uint8Array) => void
   /** Runs before a range is read. */
   readonly reads?: (begin: Uint8Array) => void
+  /** Returns what the read of a range waits for, if anything. */
+  readonly delay?: (begin: Uint8Array) => Effect.Effect<unknown> | undefined
   /** Receives the result of each range read. */
   readonly rows?: (rows: ReadonlyArray<Backend.KeyValue>) => void
   /** Runs after a commit that has writes. If the hook fails, the commit is applied and reports that error. */
@@ -104,7 +106,8 @@ export const interceptedTenant = (hooks: BackendHooks) =>
       },
       getRange: (begin, end, options) => {
         hooks.reads?.(begin)
-        const read = driver.getRange(begin, end, options)
+        const [delay, rows] = [hooks.delay?.(begin), driver.getRange(begin, end, options)]
+        const read = delay === undefined ? rows : Effect.andThen(delay, rows)
         return hooks.rows === undefined ? read : Effect.tap(read, (rows) => Effect.sync(() => hooks.rows!(rows)))
       }
     }))

@@ -1,9 +1,10 @@
 /** Tests that readers of an unchanged state fetch none of its rows, and still get exactly what is stored. */
 import { assert, describe } from "@effect/vitest"
-import { DateTime, Effect, Layer, Redacted, Schema, SchemaTransformation, Stream } from "effect"
+import { DateTime, Effect, Fiber, Latch, Layer, Redacted, Schema, SchemaTransformation, Stream } from "effect"
 import { DgenProxy, DgenProxyServer, DgenServer, Tenant } from "effect-dgen"
 import { RpcTest } from "effect/rpc"
 import { CurrentCacheBudget, makeCacheBudget } from "../../../../src/internal/base/memory/cacheBudget.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
 import { controlledProcess } from "../../../support/commits.ts"
 import { backUp } from "../../../support/races.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
@@ -59,17 +60,18 @@ const exposed = { tuid: { schema: Schema.Int, toTuid: (n: number) => [n] }, auth
 class ListRpcs extends DgenProxy.toRpcGroup(List, { ...exposed, views: { count: Schema.Int } }) {}
 
 /** Returns an effect that reads a view of the list. */
-const serveView = Effect.fnUntraced(function*(count: (items: typeof Items.Type) => number) {
+const serveView = Effect.fnUntraced(function*(count: (items: typeof Items.Type) => number | Effect.Effect<number>) {
   const handlers = yield* Layer.build(DgenProxyServer.layerRpcHandlers(List, { views: { count } }))
   const client = yield* Effect.provideContext(RpcTest.makeClient(ListRpcs), handlers)
   return { read: client["List.count"]({ tuid: 0 }) }
 })
 
 /** Opens the tenant as another process would, with a budget of its own, and counts the rows of states that it reads. */
-const openProcess = Effect.fnUntraced(function*(name = "List") {
+const openProcess = Effect.fnUntraced(function*(name = "List", beforeRows?: Effect.Effect<unknown>) {
   const prefix = Buffer.from((yield* serverKeys([0], name)).state)
   const [counts, budget] = [{ rows: 0 }, makeCacheBudget()]
   const tenant = interceptedTenant({
+    delay: (begin) => prefix.equals(begin.subarray(0, prefix.length)) ? beforeRows : undefined,
     rows: (rows) => {
       counts.rows += rows.filter(({ key }) => prefix.equals(key.subarray(0, prefix.length))).length
     }
@@ -206,6 +208,91 @@ storeSuite((name, backend) => {
         const migrated = NextList.stateTx([0])
         yield* run(Tenant.transact(Effect.all([fillTx(103), migrated, fillTx(104)])))
         assert.lengthOf((yield* run(Tenant.transact(migrated)))!, 103)
+      })
+    )
+
+    test(
+      "concurrent readers of a changed state share one load, and each gets its own copy",
+      Effect.gen(function*() {
+        const { run } = yield* openProcess("List", Effect.sleep(10))
+        const view = yield* run(serveView((items) => items.length))
+        const emptied = Effect.map(state, (items) => (items as Array<unknown>).splice(0).length)
+        const readers: ReadonlyArray<Step> = [emptied, view.read, emptied, view.read, emptied]
+        yield* fill(100)
+        validations = 0
+        assert.deepStrictEqual(yield* run(Effect.all(readers, { concurrency: "unbounded" })), Array(5).fill(100))
+        assert.strictEqual(validations, 100)
+      })
+    )
+
+    test(
+      "a reader neither joins the load of an older version, nor ends with a load that is interrupted",
+      Effect.gen(function*() {
+        const gate = yield* Latch.make()
+        let loads = 0
+        const { run } = yield* openProcess("List", Effect.suspend(() => ++loads === 1 ? gate.await : Effect.void))
+        yield* fill(100)
+        const first = yield* Effect.forkScoped(run(length))
+        yield* untilTrue(() => loads === 1)
+        const joined = yield* Effect.forkScoped(run(length))
+        yield* Effect.sleep(10)
+        yield* fill(101)
+        assert.strictEqual(yield* run(length), 101)
+        yield* Fiber.interrupt(first)
+        assert.oneOf(yield* Fiber.join(joined), [100, 101])
+      })
+    )
+
+    test(
+      "a view that returns an effect may change the state",
+      Effect.gen(function*() {
+        const { read } = yield* serveView((items) => Effect.sync(() => (items as Array<unknown>).reverse().length))
+        yield* fill(100)
+        assert.strictEqual(yield* read, 100)
+        assert.deepStrictEqual(yield* state, makeItems(100))
+      })
+    )
+
+    test(
+      "a look-ahead, which guesses that headers are absent, drops no cached state",
+      Effect.gen(function*() {
+        const { counts, run } = yield* openProcess()
+        yield* Effect.andThen(fill(100), run(state))
+        const { header } = yield* serverKeys([0], "List")
+        const guess = withAttempt((tx) => {
+          tx.isLookAhead = true
+          tx.clear(header)
+          return Effect.andThen(List.stateTx([0]), Effect.fail("never commits"))
+        })
+        yield* Effect.flip(run(Tenant.transact(guess)))
+        counts.rows = 0
+        assert.deepStrictEqual([yield* run(length), counts.rows], [100, 0])
+      })
+    )
+
+    test(
+      "a change to a large state from a list does not reach the cache",
+      Effect.gen(function*() {
+        const { run } = yield* openProcess()
+        // From this size on, the reads of one transaction share what they have decoded.
+        const id = "x".repeat(600_000)
+        const Large = Schema.Struct({ id: Schema.String, numbers: Schema.mutable(Schema.Array(Schema.Int)) })
+        class Box extends DgenServer.Service<Box>()("Box", {
+          hosted: true,
+          state: Large,
+          messages: { Fill: DgenServer.call({ transactional: true }) }
+        }) {}
+        const box = Box.behaviour({
+          init: Effect.succeed({ id: "", numbers: [] }),
+          handlers: { Fill: () => DgenServer.reply(undefined, { id, numbers: [2, 1] }) }
+        })
+        yield* Tenant.transact(box.callTx("Fill", undefined, address))
+        yield* run(Tenant.transact(Effect.gen(function*() {
+          const { items } = yield* Box.list({ states: true })
+          items[0]!.state!.numbers.sort()
+          yield* Box.stateTx([0])
+        })))
+        assert.deepStrictEqual((yield* run(Tenant.transact(Box.stateTx([0]))))!.numbers, [2, 1])
       })
     )
 

@@ -7,6 +7,7 @@
  * services of its request, such as the user, so neither the effect nor its result is ever shared. A single read always
  * runs the function: its result may depend on the time, and would stay in memory as long as the cached state.
  */
+import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -78,16 +79,6 @@ export const requireSameViews = (
   }
 }
 
-/** Runs a view's function. One that changes its argument, as `sort` does, is run again with a copy of the state. */
-const runProjection = (project: (state: unknown) => unknown, definition: Definition, state: unknown): unknown => {
-  try {
-    return project(shareState(definition.state, state))
-  } catch (error) {
-    if (!isFrozenError(error)) throw error
-    return project(copyState(definition.state, state))
-  }
-}
-
 const compileView = (name: string, project: (state: unknown) => unknown): View => {
   // The subscribers of a server receive the same state object.
   const sharedValues = memoize((_schema: Schema.Top) => new WeakMap<object, ViewValue>())
@@ -100,13 +91,18 @@ const compileView = (name: string, project: (state: unknown) => unknown): View =
       const values = reader === "subscriber" ? sharedValues(schema) : undefined
       const shared = values?.get(state as object)
       if (shared !== undefined) return Effect.succeed(shared)
-      const result = runProjection(project, definition, state)
-      return Effect.mapEager(asEffect(`the view "${name}"`, result), (projected) => {
-        const value = encode(schema, projected)
-        // An effect can depend on the subscriber's services.
-        if (!isComputation(result) && Predicate.isObjectOrArray(state)) values?.set(state, value)
-        return value
-      })
+      const run = (give: typeof shareState) =>
+        Effect.suspend(() => {
+          const result = project(give(definition.state, state))
+          return Effect.mapEager(asEffect(`the view "${name}"`, result), (projected) => {
+            const value = encode(schema, projected)
+            // An effect can depend on the subscriber's services.
+            if (!isComputation(result) && Predicate.isObjectOrArray(state)) values?.set(state, value)
+            return value
+          })
+        })
+      // A view that changes its argument, as `sort` does, is run again with a copy of the state.
+      return Effect.catchCauseIf(run(shareState), (cause) => isFrozenError(Cause.squash(cause)), () => run(copyState))
     }) as Effect.Effect<ViewValue>
   return (schema, definition, state, reader) =>
     hidingQuotedSecrets(compute(schema, definition, state, reader), state, "defects")
