@@ -8,7 +8,7 @@ import { read, sources } from "./documents.ts"
 const { DgenServer, Jobs, Tenant } = Library
 
 /** The first column of each table has the names of the source design. */
-const page = ["docs/reference/source-designs.md", "docs/internals/source-layouts.md"].map(read).join("\n")
+const page = ["docs/internals/source-designs.md", "docs/internals/source-layouts.md"].map(read).join("\n")
   .replaceAll(/^\|[^|]*/gm, "")
 
 /** The code spans that are a name or a call, without the arguments. */
