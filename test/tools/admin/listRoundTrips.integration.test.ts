@@ -166,7 +166,8 @@ describe("the round trips of lists", () => {
       yield* count("jobs", transact(Admin.jobs.list("mail-0")), { rows: ROWS, maxRoundTrips: 8 })
       yield* count("the client's jobs", transact(first.list({ state: "pending" })), { rows: ROWS, maxRoundTrips: 8 })
       yield* count("keys", transact(Admin.jobs.keys("mail-0")), { rows: ROWS, maxRoundTrips: 12 })
-      yield* count("schedules", transact(Admin.schedules.list(undefined)), { rows: 20, maxRoundTrips: 12 })
+      // Only the CLI and the dashboard list the schedules of all types, so the signature requires a type.
+      yield* count("schedules", transact(Admin.schedules.list(undefined as never)), { rows: 20, maxRoundTrips: 12 })
       yield* count("a search in all types", findMatchesWithStates({ text: "welcome", limit: 20 }), {
         rows: 20,
         maxRoundTrips: 20
