@@ -40,7 +40,7 @@ it.live("the embedded dashboard shows a signed-in customer nothing, and lets sup
   Effect.gen(function*() {
     for (const role of ["operator", "support", "customer"]) embedded.sessions.set(role, { name: "ada", role })
     const statuses = yield* statusesOf(embedded.DashboardLive, ["session=operator", "session=support", ...STRANGERS])
-    assert.deepStrictEqual(statuses, [[200, 200, 200], [200, 200, 401], ...DENIED])
+    assert.deepStrictEqual(statuses, [[200, 200, 200], [200, 200, 403], ...DENIED])
   }))
 
 for (const [setting, value] of Object.entries({ set: "operator", empty: "", unset: undefined })) {
