@@ -32,9 +32,12 @@ export const tryLoad = (
       : Effect.succeed(row)
   })
 
-/** Prefetches the rows of jobs that will be loaded one by one. This saves round trips to a remote store. */
+/**
+ * Prefetches the rows of jobs that will be loaded one by one. This saves round trips to a remote store. It leaves out the
+ * rows that the transaction has written, such as that of a server's next durable action, because loading those reads nothing.
+ */
 export const prefetchRows = ({ keys, tx }: JobScope, ids: () => ReadonlyArray<Tuple.Element>): Effect.Effect<void> =>
-  tx.prefetch(() => ids().map((id) => keys.job(id)))
+  tx.prefetch(() => ids().map((id) => keys.job(id)).filter((key) => !tx.hasSet(key)))
 
 /** Returns the keys that a lease owner's operation reads. Without a token, the job is taken to have its own lease record. */
 export const leasedKeys = (keys: JobKeys, id: Tuple.Element, token?: Uint8Array): ReadonlyArray<Uint8Array> =>

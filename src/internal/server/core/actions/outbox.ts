@@ -22,6 +22,7 @@ import { appendToOutbox } from "../../features/outbox/storage.ts"
 import { checkPayloadSize, invalidPayload } from "../../storage/payloadErrors.ts"
 import type { HandlerResult } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
+import { outboxHint } from "../instance/reads.ts"
 
 const encodeDurable = (
   server: ServerInstance,
@@ -74,6 +75,7 @@ export const enqueueDurableActions = (
   tx: Attempt,
   entries: DurableActions
 ): Effect.Effect<void> => {
+  outboxHint.record(tx, server.definition, entries.length === 0 ? "unneeded" : "needed")
   if (entries.length === 0) return Effect.void
   const tags = new Set(entries.map(({ tag }) => tag))
   const models = getActionJobModels(server.definition)

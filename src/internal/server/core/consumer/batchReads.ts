@@ -12,7 +12,7 @@ import type * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { prefetchHistory } from "../instance/reads.ts"
+import { outboxReads, prefetchHistory } from "../instance/reads.ts"
 import { likelyStateReads } from "../instance/record.ts"
 import { idempotencyPrefetchKeys } from "../pipeline/deduplicate.ts"
 import { firstWaitingMarkers } from "../replies/replyDelivery.ts"
@@ -31,6 +31,7 @@ export const readHeaderAndQueue = (
     // In this key, a transaction that keeps conflicting asks the server's other writers to back off.
     keys.backoff,
     firstWaitingMarkers(keys, consumer.batchLimit),
+    ...outboxReads(tx, server.definition, keys),
     // A host runs a server only when it has work. A started server often finds its queue empty, and needs no state.
     ...runsOnHostOrGuest ? likelyStateReads(server, tx) : [],
     // The agenda says when the next timer is due. A host also needs that before it marks the server as idle.

@@ -19,7 +19,7 @@ import { ServerKilled } from "../../definition/errors/errors.ts"
 import * as Header from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
-import { prefetchHistory } from "../instance/reads.ts"
+import { outboxReads, prefetchHistory } from "../instance/reads.ts"
 import { decodeHeaderOrUnreadable } from "../instance/record.ts"
 import { idempotencyPrefetchKeys } from "../pipeline/deduplicate.ts"
 import type { Delivery } from "../pipeline/model.ts"
@@ -61,6 +61,8 @@ export const readServer = (
     keys.backoff,
     ...keepsQueueOrder ? [{ begin, end, limit: 1, reverse: false }] : [],
     ...policy.stateReads(tx),
+    // A batch that speculates may need no read at all, so a guess could add a round trip.
+    ...maySpeculate ? [] : outboxReads(tx, server.definition, keys),
     ...idempotencyPrefetchKeys(server, batch.map(({ input }) => input))
   ])
   const fetched = server.definition.history === 0 ? rows : allReads([rows, prefetchHistory(tx, server)])

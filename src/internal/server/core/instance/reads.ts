@@ -1,14 +1,16 @@
 /**
- * Names the keys that the message history, the indexes and the event logs will need while a batch of messages is
- * handled. The core fetches them together with the server's header. If each feature read its keys only when it ran,
- * each would add a round trip to the batch.
+ * Names the keys that the message history, the indexes, the event logs and the durable actions will need while a batch
+ * of messages is handled. The core fetches them together with the server's header. If each feature read its keys only
+ * when it ran, each would add a round trip to the batch.
  */
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { needsWarmUp } from "../../../store/transaction/reads/warmUp.ts"
 import type { Definition } from "../../definition/model.ts"
 import { getEventLogKeys } from "../../features/events/layout.ts"
 import { Catalogs } from "../../features/indexes/storage.ts"
+import { NextSequences } from "../../features/outbox/layout.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
+import { ReadHint } from "../../storage/readHint.ts"
 
 export { prefetchHistory } from "../../features/history/storage.ts"
 
@@ -24,3 +26,12 @@ export const catalogKey = (keys: ServerKeys): Uint8Array => Catalogs.prefixOf(ke
  */
 export const eventLogReads = (tx: Attempt, { events, name }: Definition, keys: ServerKeys): ReadonlyArray<Uint8Array> =>
   events !== undefined && needsWarmUp(tx) ? [getEventLogKeys(tx.prefix, name, keys.tuid).head] : []
+
+/** Remembers whether a definition's recent batches have requested durable actions. */
+export const outboxHint = new ReadHint()
+
+/** Returns the key that a batch reads in order to store durable actions, if it will probably request one. */
+export const outboxReads = (tx: Attempt, definition: Definition, keys: ServerKeys): ReadonlyArray<Uint8Array> =>
+  definition.hasDurableActions && outboxHint.isLikely(tx, definition)
+    ? [NextSequences.in(tx.prefix, [definition.name]).pack([keys.tuid])]
+    : []
