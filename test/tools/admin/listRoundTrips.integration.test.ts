@@ -5,11 +5,12 @@ import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant
 import { Workflow } from "effect/workflow"
 import { findMatchesWithStates } from "../../../src/internal/tools/admin/search/search.ts"
 import { indexOperations } from "../../../src/internal/tools/admin/servers/indexes.ts"
+import type { ServerPage } from "../../../src/internal/tools/dashboard/queries/server.ts"
 import { countingProxy } from "../../backend/postgres/countingProxy.ts"
 import { freshSchema, server } from "../../backend/postgres/support.ts"
 import { withoutListenerChecks, withoutTimersFrom } from "../../support/fallbackTimers.ts"
 import { until } from "../../support/until.ts"
-import { mountDashboard } from "../dashboard/support.ts"
+import { mountDashboard, tuidParam } from "../dashboard/support.ts"
 
 const ROWS = 100
 
@@ -97,6 +98,34 @@ describe("the round trips of lists", () => {
       })
       yield* count("the dashboard", dashboard, expected)
       yield* count("a search", findMatchesWithStates({ text: "cart", limit: 20 }), { rows: 20, maxRoundTrips: 20 })
+    })
+  )
+
+  test(
+    "the dashboard's page of a server takes as few for a state of 500 rows as for a small one",
+    Effect.gen(function*() {
+      const { count, seed } = yield* openStore
+      class Board extends DgenServer.Service<Board>()("Board", {
+        hosted: true,
+        state: Schema.Record(Schema.String, Schema.String),
+        messages: { Fill: DgenServer.call({ payload: Schema.Int, transactional: true }) }
+      }) {}
+      const makeState = (size: number) => Object.fromEntries(range(size).map((n) => [`${n}`, "x".repeat(200)]))
+      const board = Board.behaviour({
+        init: Effect.succeed({}),
+        handlers: { Fill: (size) => DgenServer.reply(undefined, makeState(size)) }
+      })
+      for (const size of [1, 500]) {
+        yield* seed(transact(board.callTx("Fill", size, { tuid: [size] })))
+        const page = Effect.gen(function*() {
+          const request = yield* mountDashboard({ authorize: () => Effect.succeed(true) })
+          const response = yield* request(`/dgen/api/server?definition=Board&tuid=${tuidParam(size)}`)
+          const { server } = (yield* Effect.promise(() => response.json())) as ServerPage
+          assert.strictEqual(server.state?._tag, "Shown")
+          return { items: [server] }
+        })
+        yield* count(`a state of ${size} rows`, page, { rows: 1, maxRoundTrips: 7 })
+      }
     })
   )
 

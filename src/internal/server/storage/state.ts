@@ -104,6 +104,9 @@ export const firstStateRows = (keys: ServerKeys) => ({
 /** From this size on, a state is loaded over several attempts. Timeouts lower the threshold, down to one chunk. */
 const RESUMABLE_BYTES = 500_000
 
+const fitsOneRead = (tx: Attempt, stateSize: number): boolean =>
+  stateSize < Math.max(CHUNK_BYTES, tx.pageSize(RESUMABLE_BYTES))
+
 /**
  * Loads a state that may be too large for one transaction attempt. A retry keeps the rows read so far if the header's
  * version is unchanged. That does not apply once the attempt has written the header, because all states that one
@@ -112,12 +115,13 @@ const RESUMABLE_BYTES = 500_000
 export const loadResumably = <A, E>(
   tx: Attempt,
   keys: ServerKeys,
-  { packedState, version }: Header.ServerHeader,
+  { packedState, stateSize = Infinity, version }: Header.ServerHeader,
   reader: RangeReader<A, E>
 ): Effect.Effect<A, E> => {
   if (packedState !== undefined) return reader.decode([toPackRow(keys.state, Bytes.fromCompact(packedState))])
   const identity = [version, ...reader.identity]
-  return readResumably(tx, Tuple.range([], keys.state), { ...reader, identity }, !tx.hasSet(keys.header))
+  const isSmall = fitsOneRead(tx, stateSize)
+  return readResumably(tx, Tuple.range([], keys.state), { ...reader, identity, isSmall }, !tx.hasSet(keys.header))
 }
 
 /**
@@ -178,7 +182,7 @@ export const readState = (
     if (packedState !== undefined) {
       return withJson(migrateToLatest(codec.fromPacked(packedState)), () => unpackState(packedState, keys.state))
     }
-    if (stateSize < Math.max(CHUNK_BYTES, tx.pageSize(RESUMABLE_BYTES))) {
+    if (fitsOneRead(tx, stateSize)) {
       const { begin, end } = Tuple.range([], keys.state)
       return Effect.flatMap(tx.getRange(begin, end, { snapshot: true }), (rows) => decode(rows))
     }

@@ -46,7 +46,14 @@ import { type DurableActionData, getActionJobModel } from "./jobs.ts"
 import { Heads, WaitingActions, WaitingCount } from "./layout.ts"
 import { readJobScopes } from "./purge.ts"
 import { requeueAction, type RequeueAllOptions, requeueDead } from "./requeue.ts"
-import { actionJobScope, actionJobType, DAMAGED_TAG, readStoredTags, unpackActionTuid } from "./storage.ts"
+import {
+  actionJobScope,
+  actionJobType,
+  DAMAGED_TAG,
+  readsOfAdvance,
+  readStoredTags,
+  unpackActionTuid
+} from "./storage.ts"
 
 /** Maximum number of outbox chunks that are read per page, so that one transaction can read the page. */
 export const MAX_CHUNKS_PER_PAGE = 100
@@ -215,7 +222,11 @@ export const listStored = Effect.fnUntraced(function*(
   const [first, position] = cursor === undefined ? [""] : Cursor.splitLabel(cursor)
   if (typeof first !== "string") return yield* invalidOption(name, "cursor", `must be ${Cursor.EXPECTED}`)
   const tx = yield* CurrentAttempt
-  const tags = yield* readStoredTags(tx, name)
+  const [tags] = yield* allReads([
+    readStoredTags(tx, name),
+    // Most outboxes are empty, which the reads of their head and first row show.
+    tx.prefetch(() => tuid === undefined ? [] : readsOfAdvance(tx, name, tuid))
+  ])
   const items: Array<StoredAction> = []
   const parts = tuid === undefined ? definitionParts(tx, name, tags, state) : serverParts(tx, name, tags, tuid)
   for (const [part, read] of parts) {

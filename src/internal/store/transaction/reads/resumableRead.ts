@@ -9,7 +9,8 @@
  *    restore or a failover changes. The caller guarantees that the range then has the same rows.
  * 2. A page must arrive within one attempt, but the size of its rows is not known in advance. So a page has at most
  *    twice as many rows as the one before, and only as many as would fit in `PAGE_BYTES` at that page's row size. An
- *    attempt begins with `MIN_ROWS` if the store is remote, or if the previous attempt has received no page.
+ *    attempt begins with `MIN_ROWS` if the store is remote and the range may be large, or if the previous attempt has
+ *    received no page.
  * 3. A transaction gives up when its retries have taken too long. Each page resets that time (`spentMillis`), so a slow
  *    link cannot fail the read. A read that has had to discard its pages (1) resets nothing, or it might never end.
  */
@@ -27,6 +28,8 @@ export interface RangeReader<A, E> {
   /** Readers with identical elements find the same rows, and decode them to the same result. */
   readonly identity: ReadonlyArray<unknown>
   readonly decode: (rows: ReadonlyArray<KeyValue>) => Effect.Effect<A, E>
+  /** Whether the caller expects the whole range to fit in one page. */
+  readonly isSmall?: boolean
   /** Whether to read no further page. */
   readonly isEnough?: (rows: ReadonlyArray<KeyValue>) => boolean
 }
@@ -61,7 +64,7 @@ export const readResumably = Effect.fnUntraced(function*<A, E>(
     : { identity, isRestarted: earlier !== undefined, rows: [], limit: MAX_ROWS }
   progressByRange?.set(rangeKey, progress)
   if (progress.result !== undefined) return progress.result
-  let limit = tx.keyspace.backend.isRemote ? MIN_ROWS : progress.limit
+  let limit = tx.keyspace.backend.isRemote && reader.isSmall !== true ? MIN_ROWS : progress.limit
   // If this attempt ends before its first page arrives, the next one begins with the smallest page.
   progress.limit = MIN_ROWS
   let isComplete = false

@@ -16,6 +16,7 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { mapPage } from "../../../base/encoding/page.ts"
 import { UNKNOWN } from "../../../base/redaction/mask.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import * as DeadLetters from "../../../queue/deadLetters.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
@@ -309,16 +310,20 @@ export const getServer = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ServerDetail, LookupError, Transaction> {
   const context = yield* makeReadContext(input)
   const { keys, manifest, tx } = context
-  const summary = yield* readServerSummary(tx, keys.ref)
-  const header = Header.tryDecode(yield* tx.get(keys.header, "snapshot"))
+  const readHeader = Effect.map(tx.get(keys.header, "snapshot"), Header.tryDecode)
   // Each call that waits for a reply has one key in this range, its waiting marker.
   const waiting = Tuple.range([], keys.waiting)
-  const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
+  const [summary, header, state, calls] = yield* allReads([
+    readServerSummary(tx, keys.ref),
+    readHeader,
+    Effect.flatMap(readHeader, (header) => header ? readWholeState(context, header) : Effect.undefined),
+    tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
+  ])
   const failing = (yield* Queue.peek(tx, keys, MAX_EXAMINED_MESSAGES)).find(isFailing)
   return {
     ...summary.row,
     failingMessage: failing && toMessageRow(context, failing),
-    state: header && (yield* readWholeState(context, header)),
+    state,
     stateSizeLimit: STATE_LIMIT_BYTES,
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),

@@ -19,6 +19,7 @@ import type { Page } from "../../../base/encoding/page.ts"
 import { isBytes } from "../../../base/platform/realms.ts"
 import { ANY, child, type Mask, match } from "../../../base/redaction/mask.ts"
 import { maskOfVersion } from "../../../base/redaction/maskVersions.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
 import * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
@@ -26,6 +27,7 @@ import type { ServerManifest } from "../../../server/storage/manifest.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
 import { STATE_LIMIT_BYTES } from "../../../server/storage/stateSize.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { withAttempt } from "../../../store/transaction/service.ts"
 import { type Display, NO_MANIFEST, toDisplayValue, type Value } from "../display/values.ts"
 import type { InvalidOption, LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
@@ -105,11 +107,14 @@ export interface ReadContext {
 
 export const makeReadContext = Effect.fnUntraced(
   function*(input: Input.Server & Pick<StateOptions, "values"> & Pick<Display, "full">) {
-    const { keys, tx } = yield* findServer(input)
+    const [{ keys, tx }, manifest] = yield* allReads([
+      findServer(input),
+      withAttempt((tx) => readManifest(tx, input.definition))
+    ])
     return {
       tx,
       keys,
-      manifest: yield* readManifest(tx, input.definition),
+      manifest,
       values: input.values === true,
       full: input.full === true
     }

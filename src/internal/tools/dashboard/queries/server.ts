@@ -33,16 +33,18 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server,
   const events = Admin.servers.events(definition, tuid, { ...page("events", MAX_EVENTS), reverse: true }).pipe(
     Effect.catchTag("CursorExpired", () => Effect.succeed({ items: [], cursor: undefined }))
   )
-  const parts = yield* transact(Effect.all({
+  // Concurrent reads share their round trips.
+  const readParts = transact(Effect.all({
     server: Admin.servers.get(definition, tuid, display),
     queue: Admin.servers.queue(definition, tuid, page("queue", MAX_MESSAGES)),
     dead: Admin.deadLetters.list(definition, tuid, page("dead", MAX_MESSAGES)),
     timers: Admin.servers.timers(definition, tuid, page("timers", MAX_TIMERS)),
     events,
     history: Admin.servers.history(definition, tuid, page("history", MAX_HISTORY))
-  }))
+  }, { concurrency: "unbounded" }))
   const input = { ...display, full: false, definition, tuid }
-  const { cursor, items } = yield* readListPage(serverActions, input, page("actions", MAX_MESSAGES), context)
+  const readActions = readListPage(serverActions, input, page("actions", MAX_MESSAGES), context)
+  const [parts, { cursor, items }] = yield* Effect.all([readParts, readActions], { concurrency: 2 })
   return { ...parts, now: yield* Clock.currentTimeMillis, actions: { cursor, items } }
 })
 
