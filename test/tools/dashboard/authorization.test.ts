@@ -13,7 +13,7 @@ const CART = `definition=Cart&tuid=${tuidParam("cart", 1)}`
 /** Rules that no compiler has checked. Each would admit every request if a missing field were just `undefined`. */
 const RULES_BY_OBJECT: Record<string, (access: any) => boolean | Promise<boolean>> = {
   ...Object.fromEntries(
-    ["definition", "tuid", "tag", "deadLetter", "message", "projection", "index", "job", "schedule", "workflow"].map(
+    "definition tuid tag deadLetter message projection index job schedule workflow type id name input".split(" ").map(
       (field) => [`reads ${field}`, (access: any) => access[field] !== "secret"]
     )
   ),

@@ -25,7 +25,7 @@ import type { Operation } from "./types.ts"
  * except redacted values, and also the processes and the database sessions of the whole store. Admit only your own
  * staff, and never customers.
  *
- * The input names no server, job or execution. A function that looks for such a field, as `tuid`, `job` or `workflow`, denies the
+ * The input names no server, job or execution. A function that looks for any other field, such as `tuid` or `type`, denies the
  * request, which is logged. So does one that lists or copies the fields, as `{ ...access }` does: read them by name.
  *
  * The page offers only the writes that the user may make. To find those, it calls `authorize` once for each operation, when it
@@ -107,19 +107,8 @@ export const denyOnFailure = <A, E, R>(
     return Effect.andThen(logError(message, cause), Effect.fail(DENIED))
   })
 
-/** The fields by which a rule would tell one object from another. `Access` has none of them. */
-const OBJECT_FIELDS: ReadonlySet<PropertyKey> = new Set([
-  "definition",
-  "tuid",
-  "tag",
-  "deadLetter",
-  "message",
-  "projection",
-  "index",
-  "job",
-  "schedule",
-  "workflow"
-])
+/** Returns whether a key could be a field that names an object. Promises read `then`, and libraries read marks such as `_tag`. */
+const isFieldName = (key: PropertyKey): boolean => typeof key === "string" && /^[a-z]/i.test(key) && key !== "then"
 
 /**
  * Runs the application's `authorize`, and dies if it looks for an object, even if it catches the error. In code that no
@@ -138,7 +127,7 @@ export const runRule = Effect.fnUntraced(function*<A extends object, E, R>(
     )
     throw misuse
   }
-  const checked = (field: PropertyKey) => OBJECT_FIELDS.has(field) ? reject(`read "${String(field)}"`) : field
+  const checked = (key: PropertyKey) => isFieldName(key) && !(key in access) ? reject(`read "${String(key)}"`) : key
   const guarded = new Proxy(access, {
     get: (target, field) => Reflect.get(target, checked(field)),
     has: (target, field) => Reflect.has(target, checked(field)),
