@@ -65,20 +65,28 @@ const projection = Effect.map(
   ({ isActive, status }) => [status, isActive]
 )
 
-simulate("a killed process shows as late, and then its projection as not running", (world) =>
-  Effect.gen(function*() {
-    const lateness = Effect.map(Admin.processes.list(), ({ items }) => items.map(({ isLate }) => isLate))
-    const process = yield* launch(world, "runner", Feed.layerProjection("p", () => Effect.void))
-    for (let seconds = 0; seconds < 200; seconds += 5) {
-      assert.deepStrictEqual(yield* Effect.delay(lateness, "5 seconds"), [undefined])
-    }
-    assert.deepStrictEqual(yield* projection, ["running", true])
-    yield* process.kill
-    assert.deepStrictEqual(yield* Effect.delay(lateness, "80 seconds"), [true])
-    assert.deepStrictEqual(yield* projection, ["process late", true])
-    assert.deepStrictEqual(yield* Effect.delay(projection, "75 seconds"), ["not running", false])
-    assert.isFalse((yield* Admin.processes.list()).items[0]!.projections[0]!.isActive)
-  }))
+simulate(
+  "a killed process shows as late, and its projection as not running until another starts",
+  (world) =>
+    Effect.gen(function*() {
+      const lateness = Effect.map(Admin.processes.list(), ({ items }) => items.map(({ isLate }) => isLate))
+      const process = yield* launch(world, "runner", Feed.layerProjection("p", () => Effect.void))
+      for (let seconds = 0; seconds < 200; seconds += 5) {
+        assert.deepStrictEqual(yield* Effect.delay(lateness, "5 seconds"), [undefined])
+      }
+      assert.deepStrictEqual(yield* projection, ["running", true])
+      yield* process.kill
+      assert.deepStrictEqual(yield* Effect.delay(lateness, "80 seconds"), [true])
+      assert.deepStrictEqual(yield* projection, ["process late", true])
+      assert.deepStrictEqual(yield* Effect.delay(projection, "75 seconds"), ["not running", false])
+      assert.isFalse((yield* Admin.processes.list()).items[0]!.projections[0]!.isActive)
+      // An idle projection's lease stays with the dead process.
+      yield* launch(world, "successor", Feed.layerProjection("p", () => Effect.void))
+      assert.deepStrictEqual(yield* Effect.delay(projection, "1 minute"), ["standby", false])
+      yield* Tenant.transact(Feed.emitTx(1, { tuid: ["a"] }))
+      assert.deepStrictEqual(yield* Effect.delay(projection, "10 seconds"), ["running", true])
+    })
+)
 
 simulate("a projection whose handler hangs shows as behind", (world) =>
   Effect.gen(function*() {

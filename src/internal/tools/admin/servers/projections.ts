@@ -64,12 +64,13 @@ export interface ProjectionRow {
    *
    * - `failing`: it has a `lastError`.
    * - `tenant paused`: the tenant is paused.
-   * - `not running`: no live process has its lease.
+   * - `not running`: no live process provides its layer.
    * - `process late`: the process that has the lease has missed a heartbeat, and may have crashed.
    * - `behind`: an event has waited for 10 seconds or more. The handler hangs or is slow, or its process has just crashed.
+   * - `standby`: no live process has its lease, as after a crash. A live one takes the lease when there are events.
    * - `running`: none of these.
    */
-  readonly status: "failing" | "tenant paused" | "not running" | "process late" | "behind" | "running"
+  readonly status: "failing" | "tenant paused" | "not running" | "process late" | "behind" | "standby" | "running"
   /** Whether a live process has the lease. */
   readonly isActive: boolean
   /** The events and deletions that the projection has not consumed, including the events of killed servers that await deletion. */
@@ -151,13 +152,14 @@ const BEHIND_MILLIS = 10_000
 const toStatus = (
   { isActive, lagMillis, lastError }: Omit<ProjectionRow, "status">,
   owner: ProcessRef | undefined,
-  isTenantPaused: boolean
+  { hasNoRunner, isTenantPaused }: { readonly hasNoRunner: boolean; readonly isTenantPaused: boolean }
 ): ProjectionRow["status"] => {
   if (lastError !== undefined) return "failing"
   if (isTenantPaused) return "tenant paused"
-  if (!isActive) return "not running"
+  if (hasNoRunner) return "not running"
   if (owner?.isLate) return "process late"
-  return lagMillis >= BEHIND_MILLIS ? "behind" : "running"
+  if (lagMillis >= BEHIND_MILLIS) return "behind"
+  return isActive ? "running" : "standby"
 }
 
 /** Describes a projection. `stored` is `undefined` if its row is damaged. */
@@ -193,7 +195,7 @@ const toRow = Effect.fnUntraced(
         event: event && { tuid: toTuidRow(event.log.tuid), cursor: encodeCursor(event), isDeletion: event.isDeletion }
       }
     }
-    return { ...row, status: toStatus(row, owner, isTenantPaused) }
+    return { ...row, status: toStatus(row, owner, { hasNoRunner: registry.lacks(role), isTenantPaused }) }
   }
 )
 
@@ -286,6 +288,8 @@ const skip = Effect.fnUntraced(function*(input: Projection & { readonly cursor: 
   keys.notify(tx, "change")
 })
 
+const nameOf = ({ definition, name }: Projection): string => `projection ${name} of ${definition}`
+
 export const projectionOperations = {
   list: Operation.list("projections.list", {
     description: "List projections with their lag and last error",
@@ -317,14 +321,14 @@ export const projectionOperations = {
     confirm: ({ definition, name }) =>
       `Reset the projection ${name} of ${definition}, and deliver every retained event again?`,
     run: reset,
-    report: (_, { name }) => `Reset the projection ${name}.`
+    report: (_, input) => `Reset the ${nameOf(input)}.`
   }),
   retry: Operation.mutation("projections.retry", {
     arguments: projection,
     description: "Retry a failing projection now",
     run: retry,
-    report: (wasFailing, { name }) =>
-      wasFailing ? `Requested a retry of the projection ${name}.` : `The projection ${name} is not failing.`
+    report: (wasFailing, input) =>
+      wasFailing ? `Requested a retry of the ${nameOf(input)}.` : `The ${nameOf(input)} is not failing.`
   }),
   skip: Operation.mutation("projections.skip", {
     arguments: [...projection, ["cursor", Input.text("Cursor of the failing event, as shown by `projections list`")]],
@@ -332,7 +336,7 @@ export const projectionOperations = {
     confirm: ({ cursor, definition, name }) =>
       `Skip the event ${cursor}? The projection ${name} of ${definition} will not receive it.`,
     run: skip,
-    report: (_, { name }) => `The projection ${name} has skipped one event.`
+    report: (_, input) => `The ${nameOf(input)} has skipped one event.`
   }),
   remove: Operation.mutation("projections.remove", {
     arguments: projection,
@@ -340,6 +344,6 @@ export const projectionOperations = {
     confirm: ({ definition, name }) =>
       `Remove the projection ${name} of ${definition}? Its cursor will be lost, and retention will no longer wait for it.`,
     run: (input) => Effect.map(findProjection(input), ({ keys, tx }) => keys.remove(tx)),
-    report: (_, { name }) => `Removed the projection ${name}.`
+    report: (_, input) => `Removed the ${nameOf(input)}.`
   })
 }

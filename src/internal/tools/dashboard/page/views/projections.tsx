@@ -81,6 +81,7 @@ const TONES: Readonly<Record<ProjectionRow["status"], Tone>> = {
   "not running": "warn",
   "process late": "warn",
   "behind": "warn",
+  "standby": "plain",
   "running": "good"
 }
 
@@ -98,7 +99,7 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
       <MutationButton
         verb="Retry"
         object={name}
-        question="Retry this projection now?"
+        question={`Retry the projection ${name} of ${definition} now?`}
         body={{ operation: "projections.retry", definition, name }}
       >
         <code>{name}</code> will try again at once, and its retry schedule will start again.
@@ -109,7 +110,7 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
         tone="danger"
         verb="Skip"
         object={`the failing event of ${name}`}
-        question="Skip the failing event?"
+        question={`Skip the failing event of the projection ${name} of ${definition}?`}
         body={{ operation: "projections.skip", definition, name, cursor: lastError.event.cursor }}
       >
         <code>{name}</code> will continue without this {lastError.event.isDeletion ? "deletion" : "event"} of{" "}
@@ -120,7 +121,7 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
       verb="Reset"
       form={hasExpiredEvents ? acceptLoss : undefined}
       object={name}
-      question="Reset this projection?"
+      question={`Reset the projection ${name} of ${definition}?`}
       body={{ operation: "projections.reset", definition, name }}
     >
       <code>{name}</code> will receive all retained events of <code>{definition}</code>{" "}
@@ -130,7 +131,7 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
       tone="danger"
       verb="Remove"
       object={name}
-      question="Remove this projection?"
+      question={`Remove the projection ${name} of ${definition}?`}
       body={{ operation: "projections.remove", definition, name }}
     >
       <code>{name}</code>{" "}
