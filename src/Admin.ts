@@ -650,9 +650,14 @@ export const schedules: {
 
   /**
    * Restarts a schedule from the current time, and discards its missed occurrences and the requests made with `run`.
-   * Use it after a wrong clock has moved the schedule's next occurrence far into the future.
+   * Use it after a wrong clock has moved the schedule's next occurrence far into the future. Fails with `InvalidOption`
+   * if more requests wait than `maxRequestedRuns`, which has no limit by default.
    */
-  readonly reset: ScheduleOperation<void>
+  readonly reset: (
+    type: Tuple.Element,
+    name: string,
+    options?: { readonly maxRequestedRuns?: number }
+  ) => Effect.Effect<void, LookupError, Transaction>
 
   /**
    * Deletes a schedule but not its jobs. Running processes add no more jobs for it. The schedule starts again when any

@@ -95,8 +95,37 @@ test("servers cancel-timer leaves a timer that was set again", function*(confirm
   const set = desk.castLater("Note", { text: "later" }, { delay: "1 hour", id: "close" })
   yield* set
   assert.include(yield* confirm("servers cancel-timer Desk ada close", set), "has been set again")
+  const repeat = desk.castLater("Note", { text: "daily" }, { every: "1 day", id: "close" })
+  assert.include(yield* confirm("servers cancel-timer Desk ada close", repeat), "has been set again")
   assert.strictEqual((yield* readDesk).timers, 1)
   assert.include(yield* confirm("servers cancel-timer Desk ada close"), "Cancelled timer")
+})
+
+test("schedules reset counts the requested runs, and is refused if there are more by then", function*(confirm) {
+  const isStored = Tenant.transact(Effect.isSuccess(Admin.schedules.resume("mail", "digest")))
+  yield* Effect.scoped(Effect.andThen(
+    Layer.build(Mail.layerCron("digest", { cron: "0 3 1 1 *", data: null })),
+    until(isStored, (found) => found)
+  ))
+  const request = Tenant.transact(Admin.schedules.run("mail", "digest"))
+  assert.match(
+    yield* confirm("schedules reset mail digest", request),
+    /drops 0 requested runs.*has 1 requested run by/s
+  )
+  assert.match(yield* confirm("schedules reset mail digest"), /drops 1 requested run\..*Reset the schedule/s)
+})
+
+test("the question is true for an earlier --as-of, and for running jobs that can become pending", function*(confirm) {
+  yield* addDeadJobs("a")
+  const asOf = new Date().toISOString()
+  yield* addDeadJobs("b", "c")
+  assert.match(yield* confirm(`jobs remove-all mail --state dead --as-of ${asOf}`), /at most 3 dead.*Removed 1 /s)
+  assert.match(yield* confirm(`jobs requeue-all mail --as-of ${asOf}`), /at most 2 jobs.*Requeued 0 /s)
+  yield* Effect.andThen(Tenant.transact(Effect.all([Mail.add("d", null), Mail.add("e", null)])), Mail.accept())
+  assert.include(
+    yield* confirm("jobs remove-all mail --state pending"),
+    "This removes 1 pending job. It can also remove 1 running job"
+  )
 })
 
 test("jobs remove-all counts the jobs, and leaves those that reach the state later", function*(confirm) {

@@ -69,10 +69,11 @@ browserTest(
     yield* desk.castAll([["Hold"], ["Hold"]])
     const first = (yield* until(readDesk, ({ lock }) => lock !== undefined)).lock!.token
     const page = yield* openDesk
+    yield* Effect.andThen(ask(page, "Remove Hold", "deleted. Its locked handler has started"), decline(page))
     yield* ask(page, "Unlock", `Unlock Desk ["ada"]?`)
     yield* Tenant.transact(Admin.messages.remove("Desk", tuid, first))
     const second = (yield* until(readDesk, ({ lock }) => lock !== undefined && lock.token !== first)).lock!.token
-    yield* Effect.andThen(confirm(page), see(page, "has a new lock"))
+    yield* Effect.andThen(confirm(page), see(page, /^This dialog is out of date.* has a new lock/))
     assert.strictEqual((yield* readDesk).lock?.token, second)
     yield* Effect.andThen(decline(page), see(page, "No other messages."))
     yield* browse(() => page.reload())

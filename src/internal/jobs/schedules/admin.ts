@@ -67,6 +67,10 @@ export const resume = updateRow((row, now) => row.isPaused ? { ...skipMissed(row
 /** Skips the missed occurrences and drops the requested runs. A paused schedule stays paused. */
 export const reset = updateRow((row, now) => ({ ...skipMissed(row, now), requestedRuns: [] }))
 
+export const countRequestedRuns = jobOperation((jobScope, name: string) =>
+  Effect.map(readRow(jobScope, name), ({ requestedRuns }) => requestedRuns.length)
+)
+
 export const remove = onSchedule(({ keys, tx }, name) => Effect.sync(() => Schedules.of(keys).clear(tx, [name])))
 
 /** Returns whether a run with this time in its id is waiting, or has got its job. */

@@ -304,7 +304,10 @@ export interface BulkJobOptions extends Pick<Bulk.BulkOptions<unknown>, "prefix"
    * `undefined` fails with `InvalidOption`.
    */
   readonly state?: State
-  /** Leaves the jobs that have entered the `state` after this time, or without a `state` were added after it. */
+  /**
+   * Leaves the jobs that have entered the `state` after this time, or without a `state` were added after it. For a pending job
+   * that waits for a retry or was resubmitted with a delay, the time at which it was added counts.
+   */
   readonly asOf?: DateTime.DateTime.Input
   /** Called after each transaction with the number of jobs changed so far. */
   readonly onProgress?: ((count: number) => void) | undefined

@@ -21,6 +21,7 @@ import type * as Input from "../operation/input.ts"
 import { refuseChanged } from "../operation/listOptions.ts"
 import { runTransaction } from "../operation/scan.ts"
 import { plural } from "../problems/problem.ts"
+import { formatBound, mayLeaveSome } from "./confirmed.ts"
 import { makeAdminModel } from "./jobTypes.ts"
 
 interface Selection {
@@ -46,16 +47,21 @@ export const countWaiting = Effect.fnUntraced(function*(type: Tuple.Element, fil
 
 /** Says how many jobs are selected. Those with a prefix have no counter, so one page of them is read. */
 export const warnOfRemoval = Effect.fnUntraced(function*(type: Tuple.Element, filter: Filter) {
-  const { prefix, state } = filter
+  const { asOf, prefix, state } = filter
   const model = makeAdminModel(type)
   const noun = state === undefined ? "job" : `${state} job`
-  if (prefix !== undefined) {
-    const { cursor, rows } = yield* readPage(model, { prefix, state, limit: PAGE_LIMIT })
-    return `This removes ${cursor === undefined ? "" : "at least "}${plural(rows.length, noun)}.`
-  }
   const counts = yield* countStates(model)
-  const jobs = state === undefined ? Number.sumAll(Object.values(counts)) : counts[state]
-  return `This removes ${plural(jobs + ((yield* countWaiting(type, filter)) ?? 0), noun)}.`
+  const page = prefix && (yield* readPage(model, { prefix, state, limit: PAGE_LIMIT }))
+  const jobs = page?.rows.length ?? (state === undefined ? Number.sumAll(Object.values(counts)) : counts[state])
+  const count = plural(jobs + ((yield* countWaiting(type, filter)) ?? 0), noun)
+  const bound = formatBound({ isLower: page?.cursor !== undefined, isUpper: yield* mayLeaveSome([model], state, asOf) })
+  // A job's row does not say when an attempt has failed, so `asOf` cannot spare a job that has waited for its retry since.
+  const retries = state === "pending" && counts.running > 0
+    ? ` It can also remove ${prefix ? "up to " : ""}${
+      plural(counts.running, "running job")
+    }, if an attempt fails first.`
+    : ""
+  return `This removes ${bound}${count}.${retries}`
 })
 
 /** A waiting action has no time that `asOf` could test, so the removal is refused if there are more than `maxWaiting`. */

@@ -19,6 +19,7 @@ import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { formatDuration } from "../display/format.ts"
 import { plural } from "../problems/problem.ts"
+import { formatBound, mayLeaveSome } from "./confirmed.ts"
 
 type Noun = "job" | "durable action"
 
@@ -116,7 +117,10 @@ export const warnOfAll = Effect.fnUntraced(function*(
   const count = prefix === undefined
     ? Number.sumAll((yield* allReads(models.map(Listing.counts))).map((counts) => counts[state])) - tooOld
     : ages.length
-  const bound = noun === "durable action" && tooOld > 0 ? "at most " : atLeast(hasReadAll || prefix === undefined)
+  const bound = formatBound({
+    isLower: !hasReadAll && prefix !== undefined,
+    isUpper: (noun === "durable action" && tooOld > 0) || (yield* mayLeaveSome(models, state, selection.asOf))
+  })
   return `This requeues ${bound}${plural(count, noun)}. ` +
     `The oldest is ${atLeast(hasReadAll)}${formatDuration(Math.max(...ages))} old.${skips} ${RISK}`
 })

@@ -25,7 +25,7 @@ import type { InvalidOption, LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
-import { type ElementRow, toElementRow } from "../problems/problem.ts"
+import { type ElementRow, plural, toElementRow } from "../problems/problem.ts"
 import { jobType, MAX_SCHEDULES_PER_PAGE, type OfType, withExistingType } from "./jobTypes.ts"
 
 /**
@@ -118,6 +118,17 @@ const onOne = <A>(
   report: (_: A, schedule: Schedule) => `${pastTense} the ${formatSchedule(schedule)}.`
 })
 
+const countRequestedRuns = ({ name, type }: Schedule) =>
+  withExistingType(type, (model) => ScheduleAdmin.countRequestedRuns(model, name))
+
+const reset = Effect.fnUntraced(function*(input: Schedule & { readonly maxRequestedRuns: number | undefined }) {
+  const { maxRequestedRuns = Infinity, name, type } = input
+  const count = yield* countRequestedRuns(input)
+  if (count <= maxRequestedRuns) return yield* withExistingType(type, (model) => ScheduleAdmin.reset(model, name))
+  const change = `the ${formatSchedule(input)} has ${plural(count, "requested run")} by now, not ${maxRequestedRuns}`
+  return yield* Pagination.refuseChanged("maxRequestedRuns", change)
+})
+
 export const scheduleOperations = {
   list: Operation.list("schedules.list", {
     description: "List the schedules of one job type, or of all types",
@@ -145,9 +156,15 @@ export const scheduleOperations = {
     description: "Resume a paused schedule from its next occurrence"
   }),
   reset: Operation.mutation("schedules.reset", {
-    ...onOne(ScheduleAdmin.reset, "Reset"),
+    arguments: SCHEDULE,
     description: "Restart a schedule from the current time",
-    confirm: (schedule) => `Reset ${formatSchedule(schedule)}, and drop its missed occurrences and requested runs?`
+    options: { maxRequestedRuns: Input.atMost("requested runs") },
+    pin: (schedule) => Effect.map(countRequestedRuns(schedule), (maxRequestedRuns) => ({ maxRequestedRuns })),
+    warn: (schedule) =>
+      Effect.map(countRequestedRuns(schedule), (count) => `This drops ${plural(count, "requested run")}.`),
+    confirm: (schedule) => `Reset ${formatSchedule(schedule)}, and drop its missed occurrences and requested runs?`,
+    run: reset,
+    report: (_, schedule) => `Reset the ${formatSchedule(schedule)}.`
   }),
   remove: Operation.mutation("schedules.remove", {
     ...onOne(ScheduleAdmin.remove, "Removed"),

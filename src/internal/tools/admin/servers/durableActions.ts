@@ -29,7 +29,7 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { firstLine } from "../display/format.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type Value } from "../display/values.ts"
-import { pinJobs } from "../jobs/confirmed.ts"
+import { formatBound, mayLeaveSome, pinJobs } from "../jobs/confirmed.ts"
 import { force, jobState } from "../jobs/operations.ts"
 import { describeSkipped, warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
 import type { LookupError } from "../operation/errors.ts"
@@ -185,9 +185,9 @@ export const durableActionOperations = {
     options: { force, asOf: Input.asOf },
     ownsTransactions: true,
     pin: pinDead,
-    warn: Effect.fnUntraced(function*({ definition, force }) {
+    warn: Effect.fnUntraced(function*({ asOf, definition, force }) {
       yield* requireName(definition)
-      return yield* warnOfAll("durable action", yield* readModels(definition), { force })
+      return yield* warnOfAll("durable action", yield* readModels(definition), { asOf, force })
     }),
     run: ({ definition, force, ...options }) =>
       Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition, { force }, options)),
@@ -213,9 +213,10 @@ export const durableActionOperations = {
     },
     ownsTransactions: true,
     pin: pinDead,
-    confirm: Effect.fnUntraced(function*({ definition, limit = Infinity }) {
+    confirm: Effect.fnUntraced(function*({ asOf, definition, limit = Infinity }) {
       const { dead } = yield* Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
-      return `Permanently remove ${plural(Math.min(dead, limit), "dead durable action")} of ${definition}?`
+      const bound = formatBound({ isUpper: yield* mayLeaveSome(yield* readModels(definition), "dead", asOf) })
+      return `Permanently remove ${bound}${plural(Math.min(dead, limit), "dead durable action")} of ${definition}?`
     }),
     run: ({ definition, limit, ...options }) =>
       Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, { limit }, options)),

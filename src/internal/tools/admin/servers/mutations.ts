@@ -250,20 +250,26 @@ export const cast = Effect.fnUntraced(function*(
  * @stability unstable
  */
 export interface CancelTimerOptions {
-  /** When the timer is due. If a timer that does not repeat has another time by now, the operation fails. Default: any time. */
+  /** When the timer is due. If the timer has another time by now, the operation fails. Default: any time. */
   readonly dueAt?: DateTime.DateTime.Input
 }
 
-/** Returns when a timer is due, unless it has fired or repeats. A repeating timer stays the same one when its time moves on. */
-export const readDueAt = Effect.fnUntraced(function*(input: ServerItem) {
+const readTimerPosition = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
-  const position = (yield* (yield* readAgenda(tx, keys)).findTimer(input.id))?.position
-  return position === undefined || position.repeats ? undefined : Math.trunc(position.due)
+  return (yield* (yield* readAgenda(tx, keys)).findTimer(input.id))?.position
 })
+
+/** Returns when a timer is due, unless it has fired or repeats. A repeating timer stays the same one when its time moves on. */
+export const readDueAt = (input: ServerItem) =>
+  Effect.map(
+    readTimerPosition(input),
+    (position) => position && !position.repeats ? Math.trunc(position.due) : undefined
+  )
 
 export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem & { readonly dueAt: number | undefined }) {
   const { keys, tx } = yield* findServer(input)
-  if (input.dueAt !== undefined && ((yield* readDueAt(input)) ?? input.dueAt) !== input.dueAt) {
+  const position = input.dueAt === undefined ? undefined : yield* readTimerPosition(input)
+  if (position !== undefined && Math.trunc(position.due) !== input.dueAt) {
     return yield* refuseChanged("dueAt", `the timer ${printElement(input.id)} has been set again`)
   }
   const wasFound = yield* cancelStoredTimer(tx, keys, input.id)

@@ -239,7 +239,7 @@ export const serverOperations = {
     description: "Cancel a server's timer",
     arguments: [...Input.server, ["id", timerId]],
     options: {
-      dueAt: Input.filter(Input.described(Input.asOf, "Refuse if the timer fires once, and at another time"))
+      dueAt: Input.filter(Input.described(Input.asOf, "Refuse if the timer is due at another time than this"))
     },
     pin: (input) => Effect.map(ServerAdmin.readDueAt(input), (dueAt) => ({ dueAt })),
     confirm: (input) => `Cancel timer ${input.id} of ${nameOf(input)}?`,

@@ -63,10 +63,14 @@ const showToast = (id: symbol, toast: ToastState): void => {
   if (toast.title === undefined) setTimeout(() => closeToast(id), TOAST_MILLIS)
 }
 
+/** The refusal of `Admin` begins with the option that the page has sent, which the operator has never seen. */
+const withoutGuard = (message: string): string =>
+  message.replace(/^"\w+" is out of date, because /, "This dialog is out of date, because ")
+
 const describeFailure = (cause: unknown, { explainRefusal }: Confirmation): string => {
   if (!(cause instanceof RequestFailed)) return String(cause)
   return cause.isAnswer
-    ? explainRefusal?.(cause.message) ?? cause.message
+    ? explainRefusal?.(cause.message) ?? withoutGuard(cause.message)
     : `${cause.message} The change may still be made: see the audit trail.`
 }
 

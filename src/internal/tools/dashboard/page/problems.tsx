@@ -38,7 +38,9 @@ const CONTROLS = new Map<string, readonly [label: string, operation?: Operation]
   ["servers clear-dropped-casts", ["Clear", "servers.clearDroppedCasts"]],
   ["servers unlock", ["Unlock", "servers.unlock"]],
   ["servers kill", ["Kill and delete", "servers.kill"]],
+  ["servers cancel-timer", ["Cancel timer", "servers.cancelTimer"]],
   ["servers queue", ["Queue"]],
+  ["servers durable-actions", ["Durable actions"]],
   ["jobs keys", ["Keys and limits"]],
   ["workflows keys", ["Keys and limits"]],
   ["processes list", ["Processes"]]

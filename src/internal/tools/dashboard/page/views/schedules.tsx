@@ -87,7 +87,7 @@ const Buttons = ({ row: { isPaused, name, type: { text: type } } }: { readonly r
         verb="Reset"
         object={name}
         question={`Reset ${subject}?`}
-        body={{ operation: "schedules.reset", type, name }}
+        {...withWarning({ operation: "schedules.reset", type, name })}
       >
         <code>{name}</code> will restart from the current time. Missed occurrences and requested runs will be dropped.
       </MutationButton>

@@ -31,6 +31,10 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
   )
   const name = `${nameOf(message)} of ${serverName(data)}`
   const caller = message.isCall ? " If its caller is still waiting, the call fails." : ""
+  const isLocked = message.id === data.server.lock?.token
+  const handler = isLocked
+    ? " Its locked handler has started and will be interrupted, which undoes no side effect."
+    : ""
   return (
     <>
       {isFailing && (
@@ -53,7 +57,8 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
       >
         {subject}{" "}
         will move to the dead letters, from where you can requeue it. The messages behind it will be handled without
-        it.{caller}
+        it.{handler}
+        {caller}
       </MutationButton>
       <MutationButton
         {...shared}
@@ -63,7 +68,8 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
         successText={`Removed ${name}.`}
         body={{ ...body, operation: "messages.remove" }}
       >
-        {subject} will be permanently deleted without being handled.{caller}
+        {subject} will be permanently deleted{isLocked ? "" : " without being handled"}.{handler}
+        {caller}
       </MutationButton>
     </>
   )
