@@ -27,7 +27,8 @@ const MOUNTS = {
   "Effect's handler for Node": (dgen) => {
     const routes = Dashboard.layer({
       path: "/",
-      authorize: ({ request }) => Effect.succeed(request.headers["x-user"] === "ada")
+      authorize: ({ isWrite, request: { headers } }) =>
+        Effect.succeed(headers["x-user"] === "ada" || (headers["x-user"] === "bob" && !isWrite))
     })
     const scope = Scope.makeUnsafe()
     const app = Scope.provide(HttpRouter.toHttpEffect(routes), scope)
