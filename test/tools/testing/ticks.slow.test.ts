@@ -3,8 +3,8 @@
  * cheap, and whatever only a poll finds must still happen within one long `adjust`.
  */
 import { assert, describe, it } from "@effect/vitest"
-import { type Duration, Effect, Layer, Logger, Schedule, Schema, type Scope } from "effect"
-import { Backend, BackendError, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { type Duration, Effect, Layer, Logger, Metric, Schedule, Schema, type Scope } from "effect"
+import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { DurableClock, Workflow } from "effect/workflow"
@@ -161,6 +161,32 @@ describe("within one long adjust", () => {
       assert.strictEqual(removalMillis, Infinity)
       assert.lengthOf((yield* client.state)!, 1)
     }).pipe(Effect.scoped, Effect.provide(TestLayer)))
+
+  it.effect("the gauge shows an idempotency key that no host is left to delete", () =>
+    Effect.gen(function*() {
+      const client = yield* Hosted.client({ tuid: ["a"] })
+      yield* inBackground("10 days", Effect.void)
+      const send = Effect.andThen(client.cast("Tick", undefined, { idempotencyKey: "once" }), DgenTest.awaitIdle())
+      yield* Effect.provide(send, makeApplication().host)
+      yield* TestClock.adjust("11 days")
+      const gauge = (yield* Metric.snapshot).find(({ attributes, id }) =>
+        id === "effect_dgen_removal_lateness_millis" && attributes?.data === "idempotencyKeys"
+      )
+      assert.isAbove(gauge?.type === "Gauge" ? Number(gauge.state.value) : 0, DAY)
+    }).pipe(Effect.scoped, Effect.provide(TestLayer), Effect.provideService(Metric.MetricRegistry, new Map())))
+
+  it.effect("a removed schedule goes on after another process has recreated it and stopped", () =>
+    Effect.gen(function*() {
+      const { times, worker } = makeApplication()
+      const daily = Reports.layerCron("daily", { cron: "@daily", data: 0 })
+      yield* Layer.build(Layer.merge(worker, daily))
+      yield* TestClock.adjust("12 hours")
+      yield* Tenant.transact(Admin.schedules.remove("reports", "daily"))
+      yield* TestClock.adjust("1 day")
+      yield* Effect.provide(TestClock.adjust("1 day"), inOwnTenantLayer(daily))
+      yield* TestClock.adjust("1 day")
+      assert.deepStrictEqual(times.reported, [2 * DAY, 3 * DAY])
+    }).pipe(Effect.scoped, Effect.provide(PlainLayer)))
 
   const Mails = Jobs.make("mails", { data: Schema.Int })
   const mailer = Mails.layerWorker(() => Effect.void)

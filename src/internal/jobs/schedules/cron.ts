@@ -46,7 +46,7 @@ import { logFinalFailure } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { capSleep, sleepUntil } from "../../base/time/clock.ts"
 import { sleepBeforePoll } from "../../base/time/polling.ts"
-import { NO_KEY } from "../../base/time/testTime.ts"
+import { ANY_KEY, NO_KEY } from "../../base/time/testTime.ts"
 import { addIdleCheck, dueUnlessBusy } from "../../store/tenant/idleChecks.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import { registerName } from "../../store/tenant/names.ts"
@@ -381,12 +381,13 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
   let last: CommittedIteration | undefined
   const backoff = new ClaimBackoff(runtime.tenant)
   const step = Effect.suspend(() => transactIteration(runtime, model, schedule, state))
-  const waitForWork = ({ isCatchingUp, wakeAtMillis, watches }: CommittedIteration) => {
+  const waitForWork = ({ epoch, isCatchingUp, wakeAtMillis, watches }: CommittedIteration) => {
     if (isCatchingUp) return Effect.void
     const changes = watches.map(([watch, observed]) => watch.awaitChange(observed))
     // No notification says that another process has recreated a removed schedule.
+    const wasRemoved = epoch === undefined
     const sleep = wakeAtMillis === Infinity
-      ? sleepBeforePoll(heartbeatInterval(schedule), NO_KEY)
+      ? sleepBeforePoll(heartbeatInterval(schedule), wasRemoved ? ANY_KEY : NO_KEY)
       : sleepUntil(wakeAtMillis)
     return Effect.raceAllFirst([Effect.andThen(sleep, backoff.wait), ...changes])
   }

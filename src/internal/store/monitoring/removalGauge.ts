@@ -21,7 +21,7 @@ import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { sleepBeforePoll } from "../../base/time/polling.ts"
-import { ANY_KEY, NO_KEY } from "../../base/time/testTime.ts"
+import { getTestTime } from "../../base/time/testTime.ts"
 import { CurrentTenantStarter } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import { isPausedIn } from "../tenant/workGate.ts"
@@ -90,9 +90,11 @@ const start = Effect.fnUntraced(function*(tenant: TenantRuntime, source: Removal
   yield* Effect.acquireRelease(reset, () => reset)
   const pollGate = new PollGate(tenant)
   let lastSample = { isLate: false, nextExpiryMillis: -Infinity }
+  const clock = yield* Clock.Clock
+  // Data that had expired by this time is overdue.
+  const getCutoffMillis = () => storeTimeMillis(backend, clock) - REMOVAL_DELAY_MILLIS
   const sample = Effect.gen(function*() {
-    // Data that had expired by this time is overdue.
-    const cutoffMillis = storeTimeMillis(backend, yield* Clock.Clock) - REMOVAL_DELAY_MILLIS
+    const cutoffMillis = getCutoffMillis()
     // If the backend cannot tell whether the tenant has changed, an idle layer leaves the samples to the writers.
     const hasChanged = pollGate.hasKnownChange || (lastSample.isLate && pollGate.hasChanged)
     if (!hasChanged && lastSample.nextExpiryMillis > cutoffMillis) return
@@ -106,10 +108,11 @@ const start = Effect.fnUntraced(function*(tenant: TenantRuntime, source: Removal
     lastSample = { ...lastSample, isLate: late.length > 0, nextExpiryMillis }
     report(late.filter(({ isPaused }) => !isPaused))
   })
-  // The gauge must fall when background work has removed the overdue data.
-  const sleep = Effect.suspend(() => sleepBeforePoll(INTERVAL_MILLIS, lastSample.isLate ? ANY_KEY : NO_KEY))
+  // Under a `TestClock`, a background write causes a sample only if data is overdue, or may have become so.
+  const concern = () => lastSample.isLate || lastSample.nextExpiryMillis <= getCutoffMillis()
+  yield* Effect.addFinalizer(() => Effect.sync(() => getTestTime(clock)?.forget(concern)))
   // The loops that do the work already log the failures of the store.
-  const step = Effect.andThen(sleep, Effect.ignore(sample))
+  const step = Effect.andThen(sleepBeforePoll(INTERVAL_MILLIS, concern), Effect.ignore(sample))
   yield* forkScopedClean(backgroundLoop({ component: "expiry", name: "sampling the expired data" }, step))
 })
 
