@@ -99,7 +99,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const voucher = Parcel.execute({ orderId: "voucher-a", line: 0, item: "started too late" })
       $equal(await $run(Effect.andThen(Effect.exit(Order.execute({ orderId: "a" })), voucher), VoucherApp), "voucher")`
   },
-  "docs/how-to/workflow-calls.md": {
+  "docs/how-to/workflow-recipes.md": {
     takeSeat: `const Host = Seats.layerHost(Seats.behaviour({
         init: Effect.succeed(1),
         handlers: { Take: ({ count }, free) => count > free ? Effect.fail(new SoldOut()) : DgenServer.reply(undefined, free - count) }

@@ -1,4 +1,4 @@
-/** Runs the code of docs/how-to/workflow-calls.md through a bad deploy. */
+/** Runs the call of a server in docs/how-to/workflow-recipes.md through a bad deploy. */
 import { assert } from "@effect/vitest"
 import { Array, Clock, Duration, Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
@@ -7,7 +7,9 @@ import { itVirtual } from "../support/itVirtual.ts"
 import { markdownBlocks } from "./documents.ts"
 import { importCode } from "./importCode.ts"
 
-const { code } = markdownBlocks("docs/how-to/workflow-calls.md").find((block) => block.code.includes("const takeSeat"))!
+const { code } = markdownBlocks("docs/how-to/workflow-recipes.md").find((block) =>
+  block.code.includes("const takeSeat")
+)!
 
 const { Seats, SoldOut, takeSeat } = await importCode(
   "workflow-calls",

@@ -1,4 +1,4 @@
-/** Runs the code of docs/how-to/workflow-mutex.md. */
+/** Runs the mutex of docs/how-to/workflow-recipes.md. */
 import { assert, it } from "@effect/vitest"
 import { Array, Effect, Layer, Logger, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"

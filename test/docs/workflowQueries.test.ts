@@ -1,4 +1,4 @@
-/** Runs the code of docs/how-to/workflow-queries.md, as the page has it. */
+/** Runs the queries and updates of docs/how-to/workflow-recipes.md, as the page has it. */
 import { assert } from "@effect/vitest"
 import { Clock, DateTime, Effect, Fiber, Layer, Logger, Stream } from "effect"
 import { type DgenServer, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
