@@ -65,6 +65,10 @@ export const otherTenantLayer = Effect.gen(function*() {
   return yield* Layer.build(Layer.fresh(Tenant.layer(path)))
 })
 
+/** Runs a read in a new tenant layer, whose cache is empty, so that the result comes from the stored rows. */
+export const fromStore = <A, E, R>(read: Effect.Effect<A, E, R>) =>
+  Effect.scoped(Effect.flatMap(otherTenantLayer, (other) => Effect.provideContext(read, other)))
+
 /** Callbacks that intercept the reads and commits of a tenant layer, except the creation of commit markers. */
 export interface BackendHooks {
   /** Runs before a commit that has writes. If the hook fails, the commit fails with the same error. */

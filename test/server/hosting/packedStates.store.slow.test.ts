@@ -7,7 +7,7 @@ import { CurrentAttempt } from "../../../src/internal/store/transaction/service.
 import { storeSuite } from "../../support/storeSuite.ts"
 import { STRINGS } from "../../support/strings.ts"
 import { byTier } from "../../support/tier.ts"
-import { inTenant, makeTests, otherTenantLayer, serverKeys } from "../support.ts"
+import { fromStore, inTenant, makeTests, otherTenantLayer, serverKeys } from "../support.ts"
 
 const Tags = Schema.Record(Schema.String, Schema.Int)
 const Item = Schema.Struct({ id: Schema.String, text: Schema.String, tags: Tags })
@@ -114,7 +114,7 @@ const deploy = Effect.fnUntraced(function*(schema: typeof Newer, version: number
     call: (tag: "Change" | "Annotate", seed: number) => behaviour.callTx(tag, seed, { tuid }),
     transact: <A, E>(body: Effect.Effect<A, E, Transaction.Transaction>) => inProcess(Tenant.transact(body)),
     merge: (seed: number) => inProcess(merge(seed)),
-    state: inProcess(Effect.flatMap(Fuzz.client({ tuid }), ({ state }) => state))
+    state: fromStore(Effect.flatMap(Fuzz.client({ tuid }), ({ state }) => state))
   }
 })
 

@@ -10,6 +10,7 @@ import type { AnyTable } from "../../../src/internal/store/table/table.ts"
 import { inTable } from "../../support/matchers.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import {
+  fromStore,
   inTenant,
   interceptedTenant,
   makeTests,
@@ -252,7 +253,7 @@ storeSuite((store, backend) => {
           const next = define({ state: DgenServer.versions(State).to(State, () => ({ text, items: [] })) })
           yield* next.set({ extra: 1 })
           yield* assertForm(form)
-          assert.deepStrictEqual(yield* next.state, { text, items: [], extra: 1 })
+          assert.deepStrictEqual(yield* fromStore(next.state), { text, items: [], extra: 1 })
         })
       )
     }

@@ -175,7 +175,9 @@ storeSuite((name, backend) => {
         assert.isAbove(migrated.stateSize!, DgenServer.STATE_LIMIT_BYTES)
         yield* next.castAll([["Drop", 1], ["GrowLater", { count: 1, bytes: 0 }], ["Drop", count - 5]])
         assert.deepInclude(yield* drained, { deadLetters: 1 })
-        assert.deepStrictEqual((yield* next.state)!.lines.map(({ id }) => Number(id)), [
+        // Another process has no cached state, and so reads the stored rows.
+        const other = yield* hostMigrated(note)
+        assert.deepStrictEqual((yield* other.state)!.lines.map(({ id }) => Number(id)), [
           count - 3,
           count - 2,
           count - 1
