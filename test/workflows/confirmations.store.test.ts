@@ -1,6 +1,6 @@
 /** Tests that a repair applies only to the state that an operator has seen, and that the tools show that state. */
 import { assert } from "@effect/vitest"
-import { Clock, Effect, Layer } from "effect"
+import { Clock, Effect, Latch, Layer } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { until } from "../support/until.ts"
 import { failOnce, retry } from "./controlled.ts"
@@ -61,6 +61,28 @@ workflowSuite("what an operator has confirmed", (test) => {
       yield* Effect.andThen(Tenant.transact(workflows.resume("Flow", "1")), untilFailing("reserve", 2))
       const { givenUp } = yield* Tenant.transact(workflows.giveUp("Flow", "1", { fingerprint }))
       assert.deepStrictEqual(givenUp, [`the compensation of "reserve"`])
+    })
+  )
+
+  test(
+    "giveUp is refused once the refund has succeeded, while the next compensation is still in progress",
+    Effect.gen(function*() {
+      let isBankUp = false
+      const log: Array<string> = []
+      const released = Latch.makeUnsafe()
+      const refund = Effect.suspend(() => isBankUp ? Effect.void : Effect.fail("bank down"))
+      const reserve = request(log, "reserve", { undo: released.await })
+      yield* startFlow(inOrder(reserve, request([], "charge", { undo: refund }), soldOut))
+      const [, { fingerprint }] = yield* Effect.all([start(), untilFailing("charge")])
+      isBankUp = true
+      yield* Tenant.transact(workflows.resume("Flow", "1"))
+      yield* until(Effect.succeed(log), () => log.includes("undo reserve"))
+      assert.isUndefined((yield* detailOf()).problem)
+      yield* assertAllRefused(fingerprint)
+      assert.include((yield* Effect.flip(giveUp)).message, "no failed compensation")
+      yield* released.open
+      assert.isUndefined((yield* untilStatus("failed")).unsettled)
+      assert.deepStrictEqual(log, ["reserve", "undo reserve"])
     })
   )
 

@@ -37,14 +37,27 @@ import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import { fitToKey } from "../definition/fitToKey.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
-import { type Address, COMPENSATION, formatAddress, listGivenUp, type Path, UNSETTLED } from "../storage/layout.ts"
+import {
+  type Address,
+  COMPENSATION,
+  formatAddress,
+  listGivenUp,
+  type Path,
+  readState,
+  type State,
+  UNSETTLED
+} from "../storage/layout.ts"
+import { writeState } from "../storage/stateMachine.ts"
 import type { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
+import type { Lease } from "./lease.ts"
 
 /** The part of a run that its finalizers use. */
 interface Run {
   readonly address: Address
   readonly history: History
+  /** The replay of a deployment check has none. */
+  readonly lease: Lease | undefined
   readonly loop: EventLoop
   readonly services: FunctionContext
   readonly functionExit: Exit.Exit<unknown, unknown> | undefined
@@ -315,6 +328,24 @@ export class Finalizers {
     loop.hasNewEvents = true
   }
 
+  /**
+   * Clears the stored problem if it names a finalizer that has succeeded since. While the next one runs, an operator could
+   * otherwise give up a refund that has been made, and make it again by hand. The next stop names whatever still fails.
+   */
+  #withdrawProblem(finalizer: Finalizer): void {
+    const { address, history, lease } = this.#run
+    const isNamedIn = (state: State | undefined) =>
+      state?.problem?.finalizers?.includes(fitToKey(nameOf(finalizer)) as string)
+    if (!isNamedIn(lease?.state)) return
+    history.stageUpdate((tx, lease) =>
+      Effect.map(readState(tx, address), (state) => {
+        if (!isNamedIn(state)) return
+        writeState(tx, address, state, { problem: undefined })
+        tx.onCommit.push(() => lease.revision++)
+      })
+    )
+  }
+
   #close(finalizer: Finalizer, instance: WorkflowInstance["Service"], close: Effect.Effect<void>): Effect.Effect<void> {
     const { address, history, services } = this.#run
     // Inside an activity, a finalizer can have effects without making a call, and no replay has to follow it.
@@ -324,6 +355,7 @@ export class Finalizers {
       if (instance.abandoned || instance.suspended) return exit
       if (Exit.isFailure(exit)) finalizer.cause ??= exit.cause
       history.remove(failureOf(finalizer))
+      if (finalizer.cause === undefined) this.#withdrawProblem(finalizer)
       if (finalizer.cause === undefined || this.isGivenUp(finalizer)) return Effect.void
       this.#deaths.push(this.#fail(finalizer, finalizer.cause))
       return services.warn(`${formatAddress(address)}: ${nameOf(finalizer)} has died`, finalizer.cause)
