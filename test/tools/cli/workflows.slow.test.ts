@@ -331,6 +331,10 @@ it.live("the CLI gives up only the compensation that its question has named, and
     yield* Effect.andThen(cli("resume"), until(cli("get"), (text) => /problem .*stock down/.test(text)))
     assert.include(yield* answer, "has changed meanwhile")
     assert.notInclude(yield* cli("get"), "given up")
+    // The refund has succeeded, and must not look as if it still had to be made.
+    assert.match(yield* cli("get"), /earlier error +charge\/compensate.*\n *failed +reserve\/compensate/)
+    const unsafe = yield* Effect.flip(cliFor(filename)("workflows", "interrupt", "Flow", "1", "--unsafe"))
+    assert.include(unsafe.message, "Activities in progress are cut off")
   }).pipe(application(filename, () => order))
 })
 

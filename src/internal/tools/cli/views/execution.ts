@@ -45,7 +45,9 @@ export const executionView = view(
       ...detail.activities.map(({ attempt, name, startedAt }) =>
         ["activity", `${name}, attempt ${attempt}, since ${formatTime(startedAt)}`] as const
       ),
-      ...detail.failures.map((failure) => ["failed", formatFailure(failure)] as const),
+      ...detail.failures.map((failure) =>
+        [failure.hasEnded ? "earlier error" : "failed", formatFailure(failure)] as const
+      ),
       ...detail.waits.map((wait) =>
         ["waits for", `${wait.kind} ${formatStepName(wait)} ${formatDeadline(wait)}`] as const
       ),

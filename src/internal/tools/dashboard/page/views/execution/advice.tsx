@@ -50,7 +50,8 @@ const RetryAdvice = ({ data, retry }: { readonly data: ExecutionPage; readonly r
         Its child{" "}
         <a class="mono" href={routeUrl("execution", { workflow: child.workflow, id: child.id })}>{titleOf(child)}</a>
         {" "}
-        has failed. Retry that child first, because this execution would get the same failure again.{" "}
+        has failed. Retry that child first, because this execution would get the same failure again. If it cannot be
+        retried, remove both executions and start again.{" "}
         <RetryButton small verb="Go on with that failure" data={data} />
       </p>
     )

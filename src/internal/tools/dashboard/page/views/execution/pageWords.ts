@@ -35,6 +35,8 @@ const PHRASES: ReadonlyArray<readonly [string | RegExp, string]> = [
   ["`workflows get`", "the execution's page"],
   ["with `workflows list`", `in the view "Workflows"`],
   ["as that command's output says", "as this page then says"],
+  [/(?:Remove the job|Requeue it) with (?=`jobs )/g, "Run "],
+  ["give it up with `workflows give-up`", "run `workflows give-up`"],
   [", or use `workflows remove` with --force", ""],
   ["`workflows retry` with --accept", "`workflows retry`, and accept that step"],
   ["nor ship, use --force", `nor ship, press "Settle early"`],
