@@ -3,7 +3,12 @@ import { posix } from "node:path"
 import { assert, describe, it } from "vitest"
 import { read, tests } from "./documents.ts"
 
-const PAGE = "docs/reference/guarantees.md"
+const GUARANTEES = "docs/reference/guarantees.md"
+const TEST_LISTS = "docs/internals/guarantee-tests.md"
+const PAYMENTS = "docs/how-to/payments.md"
+
+/** The heading of the table in `PAYMENTS`, and of its tests in `TEST_LISTS`. */
+const PAYMENT_KEYS = "When a payment's key changes"
 
 /** A template with less fixed text, such as `${store}: ${title}`, would match titles that no test has. */
 const MIN_FIXED_CHARS = 20
@@ -18,41 +23,46 @@ const titlePatterns = (code: string): ReadonlyArray<RegExp> =>
 const hasTest = (code: string, title: string): boolean => titlePatterns(code).some((pattern) => pattern.test(title))
 
 /** Each guarantee is a section of the third level. The headings of the second level only group them. */
-const sections = read(PAGE).split(/^(?=#{2,} )/m).filter((section) => section.startsWith("### "))
-  .map((section) => section.slice("### ".length))
+const sectionsOf = (page: string): ReadonlyArray<string> =>
+  read(page).split(/^(?=#{2,} )/m).filter((section) => section.startsWith("### "))
+    .map((section) => section.slice("### ".length))
 
-/** The collapsed list with which a guarantee ends. */
-const TEST_LIST = /^<details>\n<summary>Tests<\/summary>\n\n((?:- .+\n)+)\n<\/details>$/gm
+const headingOf = (section: string): string => section.split("\n", 1)[0]!
 
-const testListOf = (section: string): string => Array.from(section.matchAll(TEST_LIST), ([, list]) => list).join("")
+const guarantees = sectionsOf(GUARANTEES).map(headingOf)
+const testLists = sectionsOf(TEST_LISTS)
 
 describe("guarantees", () => {
   it("the page has the seven guarantees of the source design", () => {
-    assert.deepStrictEqual(sections.flatMap((section) => /^\d(?=\.)/.exec(section) ?? []), [..."1234567"])
+    assert.deepStrictEqual(guarantees.flatMap((heading) => /^\d(?=\.)/.exec(heading) ?? []), [..."1234567"])
   })
 
-  for (const section of sections) {
-    it(`the guarantee "${section.split("\n", 1)[0]}" links to tests that exist, by their titles`, () => {
-      const links = [...testListOf(section).matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)]
+  it("each guarantee has a list of tests", () => {
+    assert.deepStrictEqual(testLists.map(headingOf), [...guarantees, PAYMENT_KEYS])
+  })
+
+  for (const list of testLists) {
+    it(`the guarantee "${headingOf(list)}" links to tests that exist, by their titles`, () => {
+      const links = [...list.matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)]
       assert.isNotEmpty(links)
       for (const [, title, target] of links) {
-        const file = posix.join(posix.dirname(PAGE), target!)
+        const file = posix.join(posix.dirname(TEST_LISTS), target!)
         assert.isTrue(file.endsWith(".test.ts") && tests.includes(file), `${file} is not a test file`)
         assert.isTrue(hasTest(read(file), title!), `${file} has no test "${title}"`)
       }
     })
   }
 
-  it("the page links to tests only in the lists that are checked", () => {
+  it("the two pages link to tests only in the lists that are checked", () => {
     const countLinks = (text: string) => text.split(".test.ts)").length - 1
-    assert.strictEqual(countLinks(sections.map(testListOf).join("")), countLinks(read(PAGE)))
+    assert.strictEqual(countLinks(testLists.join("")), countLinks(read(TEST_LISTS) + read(GUARANTEES)))
   })
 
   it("each case in the table of payment keys has a test", () => {
-    const section = sections.find((text) => text.startsWith("When a payment's key changes"))!
+    const section = read(PAYMENTS).split(/^#{2,} /m).find((text) => headingOf(text) === PAYMENT_KEYS)!
     const cases = section.match(/(?<=^\| )\d+(?= \|)/gm)
     assert.isNotNull(cases)
-    assert.deepStrictEqual(testListOf(section).match(/(?<=^- Case )\d+(?=: \[)/gm), cases)
+    assert.deepStrictEqual(testLists.at(-1)!.match(/(?<=^- Case )\d+(?=: \[)/gm), cases)
   })
 
   it("a title matches only a whole title of a test that runs", () => {
