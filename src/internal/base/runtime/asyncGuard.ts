@@ -25,7 +25,7 @@ interface GuardTracer extends Tracer.Tracer {
 }
 
 /** Returns what runs in place of an asynchronous effect. */
-type Refuse = (wait: Effect.Effect<unknown>, fiber: Fiber.Fiber<unknown, unknown>) => Effect.Effect<unknown>
+type Refuse = (wait: Effect.Effect<unknown>) => Effect.Effect<unknown>
 
 type Hook = NonNullable<Tracer.Tracer["context"]> & { [REFUSE]?: Refuse }
 
@@ -40,9 +40,7 @@ export const withAsyncGuard = (
 ): GuardTracer => {
   const evaluate = tracer.context ?? evaluatePrimitive
   const context: Hook = (primitive, fiber) => {
-    const allowed = isExternalWait(primitive)
-      ? refuse(primitive as never, fiber) as unknown as typeof primitive
-      : primitive
+    const allowed = isExternalWait(primitive) ? refuse(primitive as never) as unknown as typeof primitive : primitive
     const next = evaluate(allowed, fiber)
     const hook: Hook | undefined = fiber.cache.tracerContext
     if (hook !== context && hook?.[REFUSE] !== refuse && isInside(fiber)) {

@@ -56,27 +56,13 @@ interface BodyClock extends Clock.Clock {
   readonly [ORIGINAL_CLOCK]?: Clock.Clock
 }
 
-const BODY = Symbol.for("effect-dgen/guard of a body")
+const REFUSE = Symbol.for("effect-dgen/refuse body")
 
-type GuardOfBody = OperationGuard & { [BODY]?: BodyGuard }
-
-const bodyOf = (context: Context.Context<never>): BodyGuard | undefined =>
-  (Context.get(context, OperationGuard) as GuardOfBody | undefined)?.[BODY]
+type GuardOfBody = OperationGuard & { [REFUSE]?: (defect: Error) => void }
 
 /** Makes `defect` the result of the body that has `context`, because a handler that the body has called was refused. */
-export const refuseBody = (context: Context.Context<never>, defect: Error): void => bodyOf(context)?.refuse(defect)
-
-/**
- * All bodies share this tracer, which finds a body through the fiber. V8 can allocate Effect's record of a fiber's tracer
- * among the old objects, where a tracer for each body would keep its whole transaction until a full garbage collection.
- */
-const bodyTracerOf = memoize((tracer: Tracer.Tracer): Tracer.Tracer =>
-  withAsyncGuard(
-    tracer,
-    (wait, fiber) => bodyOf(fiber.context)?.intercept(undefined, wait) ?? wait,
-    (fiber) => bodyOf(fiber.context) !== undefined
-  )
-)
+export const refuseBody = (context: Context.Context<never>, defect: Error): void =>
+  (Context.get(context, OperationGuard) as GuardOfBody | undefined)?.[REFUSE]?.(defect)
 
 /** Returns the context without the guard of a body. */
 export const leaveBody = <R>(context: Context.Context<R>): Context.Context<R> => {
@@ -125,10 +111,17 @@ class BodyGuard {
     tx.onCommit.push(() => {
       this.#outcome.committedRun = this
     })
-    const guard: GuardOfBody = (operation, effect) => this.intercept(operation, effect)
-    guard[BODY] = this
+    const guard: GuardOfBody = (operation, effect) => this.#intercept(operation, effect)
+    // V8 would allocate a function literal that is assigned to a property among the old objects, with all that it refers to.
+    const refuse = (defect: Error) => this.#refusal ??= defect
+    guard[REFUSE] = refuse
+    const tracer = withAsyncGuard(
+      this.#root.getRef(Tracer.Tracer),
+      (wait) => this.#intercept(undefined, wait),
+      (fiber) => fiber.getRef(OperationGuard) === guard
+    )
     const context = this.#root.context.pipe(
-      Context.add(Tracer.Tracer, bodyTracerOf(this.#root.getRef(Tracer.Tracer))),
+      Context.add(Tracer.Tracer, tracer),
       Context.add(Clock.Clock, bodyClockOf(this.#root.getRef(Clock.Clock))),
       Context.add(OperationGuard, guard)
     ) as Context.Context<Transaction>
@@ -142,16 +135,12 @@ class BodyGuard {
     })
   }
 
-  refuse(defect: Error): void {
-    this.#refusal ??= defect
-  }
-
   #end<A, E>(exit: Exit.Exit<A, E>): Effect.Effect<A, E> {
     this.#hasEnded = true
     return this.#refusal === undefined ? exit : Exit.die(this.#refusal)
   }
 
-  intercept<A, E, R>(operation: string | undefined, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+  #intercept<A, E, R>(operation: string | undefined, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     return Effect.withFiber((fiber) => {
       if (this.#hasEnded) return this.#runIfCommitted(effect)
       const isFirst = this.#refusal === undefined
