@@ -741,7 +741,7 @@ describe("the dashboard in a browser", () => {
       yield* assertNoInjection
       yield* browse(async () => {
         await button(page, "Kill").click()
-        await page.getByRole("dialog").getByText("<b id=").waitFor()
+        await page.getByRole("dialog").getByRole("heading").getByText("<b id=").waitFor()
       })
       yield* assertNoInjection
       yield* browse(async () => {
