@@ -448,7 +448,7 @@ describe("the dashboard in a browser", () => {
         await page.getByRole("link", { name: `List all jobs of "deliveries" with the prefix ["initech"]` }).click()
         await page.getByRole("link", { name: "pending (due or delayed)" }).click()
         await page.getByRole("link", { name: JSON.stringify(id) }).click()
-        await page.getByText("the end of the pause of its concurrency key (until 2100").waitFor()
+        await page.getByText(/the end of the pause of its concurrency key \(until \d+ \w+ (2099|2100),/).waitFor()
       })
     })
   )

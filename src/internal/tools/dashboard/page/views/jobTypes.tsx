@@ -7,6 +7,7 @@ import type { Row } from "../api.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"
 import { exact } from "../format.ts"
 import { jobTypeName } from "../links.tsx"
+import { UnlessTenantPaused } from "../pauseBanner.tsx"
 import { routeUrl } from "../route.ts"
 
 export type JobTypeRow = Omit<Row<"jobs.types">, "oldestDueAt">
@@ -38,12 +39,17 @@ const STATUS_TONES = { "active": "good", "paused": "warn", "tenant paused": "war
 /** Whether a job type or a workflow can start work, and its stored limits. */
 export const TypeStatus = (
   { limits, ...row }: Pick<JobTypeRow, "isPaused" | "isTenantPaused" | "hasNoWorker" | "limits">
-) => (
-  <span class="badges">
-    <Badge tone={STATUS_TONES[formatTypeStatus(row)]}>{formatTypeStatus(row)}</Badge>
-    {limits && <Badge tone="plain">{limits.text}</Badge>}
-  </span>
-)
+) => {
+  const status = formatTypeStatus(row)
+  const badge = <Badge tone={STATUS_TONES[status]}>{status}</Badge>
+  return (
+    <span class="badges">
+      {/* The row can be older than the banner of a paused tenant. */}
+      {status === "active" ? <UnlessTenantPaused>{badge}</UnlessTenantPaused> : badge}
+      {limits && <Badge tone="plain">{limits.text}</Badge>}
+    </span>
+  )
+}
 
 export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> }) => (
   <Table
