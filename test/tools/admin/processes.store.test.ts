@@ -5,6 +5,7 @@ import { Admin, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { hostname } from "node:os"
 import { Records, Roles } from "../../../src/internal/store/processes/processTables.ts"
 import { failedKey } from "../../../src/internal/store/processes/registry.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -157,7 +158,7 @@ storeSuite((store, backend) => {
     )
 
     test(
-      "the number of reads of a search does not depend on the number of servers",
+      "the number of reads of a search does not grow with the number of servers",
       Effect.gen(function*() {
         let reads = 0
         const observer = yield* interceptedTenant({ reads: () => reads++, gets: () => reads++ })
@@ -172,7 +173,9 @@ storeSuite((store, backend) => {
         // The observer's first transaction can start background work of its layer.
         yield* Effect.all([createUsers(0, 10), countReads, Effect.sleep("1 second")])
         const few = yield* countReads
-        assert.strictEqual(yield* Effect.andThen(createUsers(10, 200), countReads), few)
+        // On a remote store, a search reads ahead. It reads both ends of at most 8 ranges for each of its 6 rows.
+        const maxReadsAhead = (yield* CurrentTenant).backend.isRemote ? 2 * 8 * 6 : 0
+        assert.closeTo(yield* Effect.andThen(createUsers(10, 200), countReads), few, maxReadsAhead)
       })
     )
   })
