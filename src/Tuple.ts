@@ -22,7 +22,6 @@
  *
  * @since 0.1.0
  */
-import * as Bytes from "effect/Bytes"
 import * as Result from "effect/Result"
 import { type Element, TupleError } from "./internal/base/encoding/tuple/element.ts"
 import * as Ranges from "./internal/base/encoding/tuple/ranges.ts"
@@ -190,7 +189,14 @@ export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => compareBytes(pack(a),
  * @since 0.1.0
  * @category ordering
  */
-export const compareBytes: (a: Uint8Array, b: Uint8Array) => -1 | 0 | 1 = Bytes.Order
+export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => {
+  const shared = Math.min(a.length, b.length)
+  for (let i = 0; i < shared; i++) {
+    if (a[i] !== b[i]) return a[i]! < b[i]! ? -1 : 1
+  }
+  if (a.length === b.length) return 0
+  return a.length < b.length ? -1 : 1
+}
 
 /**
  * Returns whether two keys contain the same bytes.
@@ -198,4 +204,4 @@ export const compareBytes: (a: Uint8Array, b: Uint8Array) => -1 | 0 | 1 = Bytes.
  * @since 0.1.0
  * @category ordering
  */
-export const equalsBytes: (a: Uint8Array, b: Uint8Array) => boolean = Bytes.Equivalence
+export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && compareBytes(a, b) === 0
