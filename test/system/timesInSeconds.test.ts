@@ -61,6 +61,9 @@ for (const [name, option, operation] of OPERATIONS) {
       }
     }))
 
+  // An operator's pause must be in the future.
+  if (name.startsWith("Admin.")) continue
+
   it.effect(`${name} accepts other past times as ${option}, and small times while a test's clock is near 0`, () =>
     Effect.gen(function*() {
       const year = 365 * 86_400_000

@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Options from "../../../base/options/options.ts"
+import { validateDueTime } from "../../../base/options/timeInput.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { genericJobScope, type JobScope, toDateTime } from "../../../jobs/definition/model.ts"
 import * as Limits from "../../../jobs/storage/limits.ts"
@@ -139,7 +140,8 @@ const SET_LIMITS = {
       const [given, now] = [pausedUntil, timeMillis].map((millis) => formatTime(toDateTime(millis)))
       return yield* invalidOption(
         "pausedUntil",
-        `must be in the future, but is ${given}, and it is ${now}. To end a pause, pass null`
+        validateDueTime(pausedUntil, timeMillis) ??
+          `must be in the future, but is ${given}, and it is ${now}. To end a pause, pass null`
       )
     }
     const rateLimit = rate && { limit: rate.limit, window: rate.windowMillis }
