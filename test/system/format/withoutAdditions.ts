@@ -1,6 +1,6 @@
 /**
- * Removes from what the library writes the additions that keep the format's number: the rows of new tables, and the
- * new fields of five kinds of value. What remains must equal the fixture.
+ * Removes from what the library writes the additions that keep the format's number: the rows of new tables, the
+ * entries of a history that no replay reads, and the new fields of five kinds of value. What remains must equal the fixture.
  */
 import { Effect, Result } from "effect"
 import type { Backend } from "effect-dgen"
@@ -97,8 +97,10 @@ const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
   ...Object.fromEntries(HISTORY_TABLES.map((table) => [table, dropNewNames(table)]))
 }
 
+const isLastFailure = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02value%00%02lastFailure/")
+
 export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
-  rows.flatMap((row) => {
+  rows.filter((row) => !isLastFailure(row)).flatMap((row) => {
     const table = tableNameOf(row)
     if (table === undefined) return [row]
     return frozen.has(table) ? [{ key: row.key, value: DROP_FIELDS[table]?.(row.value) ?? row.value }] : []
