@@ -79,7 +79,7 @@ const makeCase = (id: string, title: string, processes: number): Case => ({
   id,
   title,
   // The operations share most of their code, and take turns in this time.
-  warmUpSeconds: 18,
+  warmUpSeconds: 54,
   contenders: [
     { ...EFFECT_DGEN, start: (environment) => startEffectDgen(environment, processes) },
     {
@@ -98,7 +98,7 @@ const makeCase = (id: string, title: string, processes: number): Case => ({
 export const everyday: Benchmark = {
   about: "Calls, casts, durable actions and timers, and transfers beside SQL",
   packages: [],
-  defaults: { seconds: 1 },
+  defaults: { seconds: 5 },
   cases: [
     makeCase("one", "Everyday transfers, one process", 1),
     makeCase("two", "Everyday transfers, two processes", 2)

@@ -146,6 +146,5 @@ const toCase = ([id, fastPath]: [string, FastPath]): Case => {
 export const fastPaths: Benchmark = {
   about: "Each fast path, switched on and off",
   packages: [],
-  defaults: { seconds: 10 },
   cases: Object.entries(FAST_PATHS).map(toCase)
 }

@@ -43,7 +43,8 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   fastPaths
 }
 
-export const DEFAULTS = { rounds: 3, seconds: 3 }
+/** In rounds of a few seconds, the rates of one contender can differ twofold. */
+export const DEFAULTS = { rounds: 3, seconds: 10 }
 
 const OPTIONS_HELP = `Options:
   --rounds N        Measurements of each contender. Default: ${DEFAULTS.rounds}, unless the benchmark has its own

@@ -23,7 +23,5 @@ const contenders = (branches: number): Array<Contender> => [
 export const tpcb: Benchmark = {
   about: "TPC-B, beside pgbench",
   packages: [],
-  // pgbench opens its connections in each round. In a short round, that would raise its share of the database's CPU time.
-  defaults: { seconds: 10 },
   cases: [{ id: "many", title: "TPC-B, ten branches", contenders: contenders(10) }]
 }

@@ -66,7 +66,6 @@ const onEachStore = (suite: Settings["suite"], warmUpSeconds: number) =>
 export const width: Benchmark = {
   about: "The CPU time of each feature through each interface, at two sizes, beside SQL. Rebuilds dist/",
   packages: [],
-  defaults: { seconds: 10 },
   cases: onEachStore("width", 25)
 }
 
