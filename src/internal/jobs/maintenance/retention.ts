@@ -18,6 +18,7 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
@@ -25,6 +26,7 @@ import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import type { Concern } from "../../base/time/testTime.ts"
 import { ensureRemovalGauge } from "../../store/monitoring/removalGauge.ts"
 import { hasLostRoles, readRegistered } from "../../store/processes/processRecord.ts"
 import { addIdleCheck, type DueCheck } from "../../store/tenant/idleChecks.ts"
@@ -67,10 +69,14 @@ const localWorkers = memoizeAcrossCopies(
   (_tenant: TenantRuntime) => new Set<{ readonly model: JobTypeModel }>()
 )
 
-/** Returns whether a key belongs to a job type that has no worker in the tenant layer. */
-const isOfTypeWithoutWorker = (tenant: TenantRuntime, key: Uint8Array): boolean =>
-  Ranges.inSubtree(key, JobType.prefix(tenant.prefix, [])) &&
-  ![...localWorkers(tenant)].some(({ model }) => Ranges.inSubtree(key, getJobKeys(tenant.prefix, model.type).prefix))
+/** Selects the keys of the job types that have no worker in the tenant layer. */
+const keysOfTypesWithoutWorker = (tenant: TenantRuntime): Concern => {
+  const allTypes = JobType.prefix(tenant.prefix, [])
+  const prefixOf = memoize((model: JobTypeModel) => getJobKeys(tenant.prefix, model.type).prefix)
+  return (key) =>
+    Ranges.inSubtree(key, allTypes) &&
+    ![...localWorkers(tenant)].some(({ model }) => Ranges.inSubtree(key, prefixOf(model)))
+}
 
 /** Returns the map keys of the types for which a process has registered a worker, unless it has long been silent. */
 const readWorkerTypes = Effect.fnUntraced(function*(tx: Attempt) {
@@ -144,7 +150,7 @@ export const startRetentionSweeper = (
     name,
     firstPollMillis: minDelayMillis,
     pollMillis: Math.min(MAX_DELAY_MILLIS, maxDelayMillis),
-    concern: (key) => isOfTypeWithoutWorker(tenant, key),
+    concern: keysOfTypesWithoutWorker(tenant),
     // A job that cannot be removed stays due, and must not start the next pass at once.
     pass: Effect.fnUntraced(function*(batch) {
       if (sweeper.beforePass !== undefined) yield* sweeper.beforePass(batch)
