@@ -52,7 +52,7 @@ export interface Case {
   /** Selects it on the command line. */
   readonly id: string
   readonly title: string
-  /** Without it, each contender warms up until its rate stops rising. */
+  /** Default: `WARM_UP_SECONDS`. */
   readonly warmUpSeconds?: number
   readonly contenders: ReadonlyArray<Contender>
 }
@@ -95,6 +95,9 @@ export interface Results<R extends Round = Round> {
   readonly seconds: number
   readonly cases: ReadonlyArray<CaseResult<R>>
 }
+
+/** V8 needs about this long to optimize the path of a call. */
+export const WARM_UP_SECONDS = 25
 
 export const EFFECT_DGEN = { id: "dgen", title: "effect-dgen" }
 

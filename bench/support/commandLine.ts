@@ -16,7 +16,7 @@ import { tenants } from "../tenants/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
 import { reads, width } from "../width/benchmark.ts"
 import { delayedWorkflows, workflows } from "../workflows/benchmark.ts"
-import type { Benchmark } from "./benchmark.ts"
+import { type Benchmark, WARM_UP_SECONDS } from "./benchmark.ts"
 
 export const BENCHMARKS: Record<string, Benchmark> = {
   carts,
@@ -49,7 +49,7 @@ export const DEFAULTS = { rounds: 3, seconds: 10 }
 const OPTIONS_HELP = `Options:
   --rounds N        Measurements of each contender. Default: ${DEFAULTS.rounds}, unless the benchmark has its own
   --seconds N       Length of a measurement. Default: ${DEFAULTS.seconds}, unless the benchmark has its own
-  --warm-up N       Seconds of load before the first measurement. Default: until the rate stops rising, unless the case has its own
+  --warm-up N       Seconds of load before the first measurement. Default: ${WARM_UP_SECONDS}, unless the case has its own
   --case LIST       Runs only these cases, separated by commas
   --only LIST       Runs only these contenders
   --processes N     Processes of each contender, each with the whole load of the case (jobs and workflows). Default: 1

@@ -4,7 +4,17 @@ import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
 import { setTimeout as sleep } from "node:timers/promises"
-import type { Benchmark, Case, CaseResult, Contender, Results, Round, Row, Running } from "./benchmark.ts"
+import {
+  type Benchmark,
+  type Case,
+  type CaseResult,
+  type Contender,
+  type Results,
+  type Round,
+  type Row,
+  type Running,
+  WARM_UP_SECONDS
+} from "./benchmark.ts"
 import type { Postgres } from "./postgres.ts"
 import { queryOnce } from "./sql.ts"
 import { formatNumber } from "./statistics.ts"
@@ -55,25 +65,6 @@ const takeTurns = async (
 const toRow = ({ contender: { title }, error, rounds, warmUpSeconds = 0 }: Entry): Row =>
   error === undefined ? { contender: title, warmUpSeconds, rounds } : { contender: title, rounds: [], error }
 
-/** A warm-up runs in slices, and ends after `flatSlices` in a row that were no faster than an earlier one. */
-const WARM_UP = { sliceSeconds: 2, flatSlices: 3, maxSeconds: 24 }
-
-/** A smaller rise is noise. */
-const MIN_RISE = 1.02
-
-/** V8 needs far longer to optimize a framework than a few SQL statements. Returns the seconds of load. */
-const warmUpUntilFlat = async (running: Running, url: string): Promise<number> => {
-  let [seconds, flatSlices, bestRate] = [0, 0, 0]
-  while (flatSlices < WARM_UP.flatSlices && seconds < WARM_UP.maxSeconds) {
-    if (seconds === 2 * WARM_UP.sliceSeconds) await analyze(url)
-    const { rate } = await running.measure(WARM_UP.sliceSeconds)
-    seconds += WARM_UP.sliceSeconds
-    flatSlices = rate > MIN_RISE * bestRate ? 0 : flatSlices + 1
-    bestRate = Math.max(bestRate, rate)
-  }
-  return seconds
-}
-
 const warmUpFor = async (running: Running, url: string, seconds: number): Promise<number> => {
   await Promise.all([running.warmUp(seconds), sleep(1_000 * seconds / 2).then(() => analyze(url))])
   return seconds
@@ -90,9 +81,7 @@ const runCase = async (workload: Case, postgres: Postgres, options: RunOptions):
   await takeTurns(entries, "warm-up", async (entry) => {
     const environment = await postgres.makeEnvironment(entry.cleanUp)
     entry.running = await entry.contender.start(environment, options.processes)
-    entry.warmUpSeconds = warmUpSeconds === undefined
-      ? await warmUpUntilFlat(entry.running, environment.url)
-      : await warmUpFor(entry.running, environment.url, warmUpSeconds)
+    entry.warmUpSeconds = await warmUpFor(entry.running, environment.url, warmUpSeconds ?? WARM_UP_SECONDS)
     return `${entry.warmUpSeconds} s`
   })
   for (let number = 1; number <= options.rounds; number++) {
