@@ -106,10 +106,13 @@ it.each([
   ["an import that ends in .js", "js.mts", `export { default } from "./other.js"`],
   ["an import without an extension", "bare.mts", `export { default } from "./other"`],
   ["a path alias", "alias.mts", `export { default } from "@/other"`],
+  ["an import of JSON", "json.mts", `export { default } from "./other.json"`],
+  ["a variable of CommonJS", "dirname.mts", "export default __dirname"],
   ["an enum", "enum.mts", "export enum Kind { A }"],
   ["exports that a compiler turns into CommonJS", "common.cts", "export default 1"]
 ])("deploy check names the two ways to load TypeScript with %s", (_, name, source) => {
   save("other.ts", "export default 1")
+  save("other.json", "1")
   const { status, stderr } = checkWithNode(save(name, source))
   assert.match(stderr, /cannot import[^]*name the built file.*NODE_OPTIONS=--import=tsx/)
   assert.strictEqual(status, 7)

@@ -31,13 +31,14 @@ const findDefaultLayer = (exports: unknown, depth = 1): Layer.Layer<never, never
 }
 
 /**
- * Node runs TypeScript only if removing the types is enough, and resolves imports without reading `tsconfig.json`. An error
- * that the application's own code has thrown gets no advice.
+ * Node runs TypeScript only if removing the types is enough, and resolves imports without reading `tsconfig.json`. Code that
+ * is written for CommonJS, and uses `require` or `__dirname`, throws a `ReferenceError`. Other errors of the application's
+ * own code get no advice.
  */
 const adviceFor = (file: string, cause: unknown): string => {
   const code = Predicate.hasProperty(cause, "code") ? String(cause.code) : ""
-  const isFromLoader = cause instanceof SyntaxError ||
-    /MODULE_NOT_FOUND$|^ERR_(?:UNSUPPORTED_|UNKNOWN_FILE_)/.test(code)
+  const isFromLoader = cause instanceof SyntaxError || cause instanceof ReferenceError ||
+    /MODULE_NOT_FOUND$|^ERR_(?:UNSUPPORTED_|UNKNOWN_FILE_|IMPORT_ATTRIBUTE_)/.test(code)
   if (!isFromLoader || !/\.[cm]?tsx?$/.test(file) || !existsSync(file)) return ""
   return "\nNode imports TypeScript without compiling it. If your code needs a compiler, build it and name the built " +
     "file. Or install tsx, and put NODE_OPTIONS=--import=tsx before this command"
