@@ -1000,10 +1000,10 @@ export const compensable = runCompensable as <
  * unfinished. It returns:
  *
  * - `false` in an execution that may have passed this point with the old code
- * - `true` in any other, which then stores a marker under `name` before its next side effect
+ * - `true` in any other, which then stores a patch marker under `name` before its next side effect
  *
- * One name has one answer in all branches, rounds and replays of an execution. If code does not ask for a marker that
- * an execution has, it stops that execution, so a rollback cannot run the old code as well.
+ * One name has one answer in all branches, rounds and replays of an execution. If code does not ask for a patch marker
+ * that an execution has, it stops that execution, so a rollback cannot run the old code as well.
  *
  * An empty name, or a call in an activity or outside a workflow, is a defect.
  *
@@ -1039,8 +1039,8 @@ export const patched = (name: string): Effect.Effect<boolean, never, WorkflowIns
 /**
  * Takes the place of `patched(name)` when you delete the old code.
  *
- * - In an execution that has the marker, it retires the marker, so that a later version need not ask for it. `patched`
- *   stays `true` in versions that still do.
+ * - In an execution that has the patch marker, it retires the marker, so that a later version need not ask for it.
+ *   `patched` stays `true` in versions that still do.
  * - An execution that has recorded steps of the old code is stopped before it runs the new code as well.
  *
  * It has the same defects as `patched`.

@@ -1,6 +1,6 @@
 /**
- * Tests the processes of a store that a later library fences for a migration (rule U1). The fence is a change from
- * outside, which the idle barrier cannot see, so these tests use the live clock.
+ * Tests the processes of a store on which a later library sets a format fence for a migration (rule U1). That is a
+ * change from outside, which the idle barrier cannot see, so these tests use the live clock.
  */
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Fiber, Layer, type Scope, Stream } from "effect"
@@ -48,7 +48,7 @@ storeSuite((name, store, { location, root }) => {
   )
   const test = makeTests(backend, "fence", (effect) => effect)
 
-  /** The tests of this file share a store, so each lifts its fence. */
+  /** The tests of this file share a store, so each lifts its format fence. */
   const makeFence = Effect.acquireRelease(
     Effect.map(CurrentTenant, (tenant) =>
       kind === "postgres"
@@ -212,7 +212,7 @@ storeSuite((name, store, { location, root }) => {
       })
     )
 
-    // The other stores notice a fence at their next poll, which is too late for a test on the live clock.
+    // The other stores notice a format fence at their next poll, which is too late for a test on the live clock.
     if (kind === "postgres" || kind.startsWith("sqlite")) {
       const waits: Record<
         string,

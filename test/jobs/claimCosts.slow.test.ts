@@ -90,7 +90,7 @@ test("a producer that adds to a key before every commit of a claim does not star
   const work = makeWork()
   const counts = new StoreCounts()
   const context = yield* Effect.context<Tenant.Tenant>()
-  // The key keeps its marker and has no due job, so each attempt could remove the marker.
+  // The key keeps its ready marker and has no due job, so each attempt could remove the marker.
   yield* Effect.andThen(addJobs(work, "busy"), work.removeAll())
   yield* addJobs(work, "waiting", 2)
   const produce = Effect.suspend(() => addJobs(work, "busy", 1, { scheduledAt: 9e12 - counts.commits }))

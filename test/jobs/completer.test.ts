@@ -11,11 +11,11 @@ import { openLayer, pass as step } from "./support.ts"
 const { transact } = Tenant
 const message = "injected failure"
 
-/** Returns a memory backend that fails each commit that writes `marker`, as long as `fault.reason` is set. */
-const failingOnMarker = (marker: string, fault: { reason: BackendError.Reason | undefined }) => {
-  const writesMarker = commitWith(setting(marker))
+/** Returns a memory backend that fails each commit that writes `text`, as long as `fault.reason` is set. */
+const failingOnText = (text: string, fault: { reason: BackendError.Reason | undefined }) => {
+  const writesText = commitWith(setting(text))
   return memoryWithCommitHook((request, commit) =>
-    fault.reason !== undefined && writesMarker(request)
+    fault.reason !== undefined && writesText(request)
       ? Effect.fail(new BackendError.BackendError({ reason: fault.reason }))
       : commit
   )
@@ -94,7 +94,7 @@ describe("job completion", () => {
     const fault = { reason: undefined as BackendError.Reason | undefined }
     const { all, end, runs, worker } = gatedWorker(Work, 1, () => Jobs.finalData("result"))
     return run(
-      failingOnMarker("result", fault),
+      failingOnText("result", fault),
       Effect.gen(function*() {
         yield* add(Work, [0], "data")
         yield* openLayer(worker)
@@ -144,7 +144,7 @@ describe("job completion", () => {
     const fault = { reason: new BackendError.TransactionTooLarge({ message }) }
     const { all, end, runs, worker } = gatedWorker(Work, COUNT, (id) => Jobs.finalData(id === 17 ? "poison" : "result"))
     return run(
-      failingOnMarker("poison", fault),
+      failingOnText("poison", fault),
       Effect.gen(function*() {
         yield* add(Work, range(0, COUNT), "data")
         yield* openLayer(worker)

@@ -7,7 +7,7 @@ import { unpackOrEmpty } from "../../src/internal/base/encoding/unpackOrEmpty.ts
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
-import { type CommitHook, createsMarker, interceptCommits } from "../support/commits.ts"
+import { type CommitHook, createsCommitMarker, interceptCommits } from "../support/commits.ts"
 import { withVirtualTime } from "../support/virtualTime.ts"
 import { acceptNow, openLayer } from "./support.ts"
 
@@ -108,7 +108,7 @@ export class StoreCounts {
     }))
 
   readonly #countCommit: CommitHook = (request, commit) => {
-    if (createsMarker(request)) return commit
+    if (createsCommitMarker(request)) return commit
     this.commits++
     this.writes += request.mutations.length
     return Effect.tapError(

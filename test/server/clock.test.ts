@@ -172,7 +172,7 @@ describe("call timeouts", () => {
       for (let i = 0; i < 600; i++) yield* writeWaitingMarker(now - limit - 2 * hour - i, i)
       yield* writeWaitingMarker(now - limit, 1_000)
       yield* writeWaitingMarker(now - 1, 1_001)
-      // A consumer sweeps when it is idle, and each sweep deletes a limited number of markers.
+      // A consumer sweeps when it is idle, and each sweep deletes a limited number of waiting markers.
       for (let i = 0; i < 4; i++) {
         yield* pass("11 minutes")
         yield* server.castAll(submitMessages(`${i}`))

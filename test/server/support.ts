@@ -9,7 +9,7 @@ import { LongReplies, OpenRecords, Records } from "../../src/internal/server/sto
 import { ServerKeys, serversPrefix, WaitingMarkers } from "../../src/internal/server/storage/layout.ts"
 import type { AnyTable } from "../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { createsMarker, interceptCommits } from "../support/commits.ts"
+import { createsCommitMarker, interceptCommits } from "../support/commits.ts"
 import { tracked } from "../support/idle.ts"
 import { withSuiteTime } from "../support/suiteTime.ts"
 
@@ -93,7 +93,7 @@ export const interceptedTenant = (hooks: BackendHooks) =>
     const { path } = yield* CurrentTenant
     const backend = yield* Backend.Backend
     const intercepted = interceptCommits(backend, (request, commit) => {
-      if (createsMarker(request)) return commit
+      if (createsCommitMarker(request)) return commit
       const { mutations, watches } = request
       if (mutations.length === 0) {
         return watches.length === 0 ? commit : Effect.tap(commit, () => hooks.watched?.(watches) ?? Effect.void)

@@ -7,15 +7,15 @@ import { inTable, mustMatch } from "./matchers.ts"
 
 export { type Commit, type CommitHook, interceptCommits } from "./interceptCommits.ts"
 
-const isMarker = inTable(CommitMarkers)
+const isCommitMarker = inTable(CommitMarkers)
 
 /**
  * Returns whether a commit only creates a commit marker. On PostgreSQL and FoundationDB, a tenant layer makes such a
  * commit whenever more of its transactions overlap than ever before. That depends on the store's real latency, so a
  * store suite must neither count these commits nor take one for "the next commit".
  */
-export const createsMarker = ({ mutations: [first] }: Backend.CommitRequest): boolean =>
-  first?.op === "set" && first.value.length === 0 && isMarker(first.key)
+export const createsCommitMarker = ({ mutations: [first] }: Backend.CommitRequest): boolean =>
+  first?.op === "set" && first.value.length === 0 && isCommitMarker(first.key)
 
 type Reason = "Conflict" | "Unavailable" | "CommitUnknown" | "DiskFull" | "InvalidArgument"
 
@@ -72,7 +72,7 @@ const controlCommits = Effect.gen(function*() {
     []
   const [awake, durable] = [Latch.makeUnsafe(true), Latch.makeUnsafe(true)]
   const backend = interceptCommits(yield* Backend.Backend, (request, commit, onPreCommit) => {
-    const index = createsMarker(request) ? -1 : faults.findIndex(({ isChosen }) => isChosen(request))
+    const index = createsCommitMarker(request) ? -1 : faults.findIndex(({ isChosen }) => isChosen(request))
     if (index >= 0) return faults.splice(index, 1)[0]!.hook(request, commit, onPreCommit)
     return durable.isOpen() ? commit : Effect.tap(commit, durable.await)
   }, { includesReadOnly: true })

@@ -5,7 +5,7 @@ import { DurableClock, DurableDeferred } from "effect/workflow"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import type { ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
 import { keyOf, readEntry, writeEntry } from "../../src/internal/workflows/storage/layout.ts"
-import { type Commit, createsMarker, interceptCommits } from "../support/commits.ts"
+import { type Commit, createsCommitMarker, interceptCommits } from "../support/commits.ts"
 import { until } from "../support/until.ts"
 import { type Body, checkWorkflows, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
 
@@ -21,7 +21,7 @@ export const aroundCommits = (hook: (commit: Commit, writes: number) => Commit, 
   Effect.map(Backend.Backend, (backend) => {
     const { begin } = interceptCommits(
       backend,
-      (request, commit) => createsMarker(request) ? commit : hook(commit, request.mutations.length)
+      (request, commit) => createsCommitMarker(request) ? commit : hook(commit, request.mutations.length)
     )
     return Backend.Backend.of({
       ...backend,

@@ -36,7 +36,7 @@ const versionsOf = (log: Array<string>, work?: Effect.Effect<unknown>) => {
   return [fax, either(mail, fax), Effect.andThen(DgenWorkflow.deprecatePatch("mail"), mail), mail] as const
 }
 
-const markersOf = (n = 1) =>
+const patchMarkersOf = (n = 1) =>
   Effect.map(detailOf(n), ({ steps }) => steps.items.flatMap(({ kind, name }) => kind === "patch" ? [name] : []))
 
 const assertStopped = Effect.map(untilStatus("stopped"), ({ problem }) => assert.include(problem?.message, `"mail"`))
@@ -68,7 +68,7 @@ workflowSuite("patches", (test) => {
         for (const [n, sent] of ["mail", "mail", "fax", "fax", "fax", "mail"].entries()) {
           yield* Effect.all([signal("before", n), untilStatus("suspended", n), signal("after", n)])
           assert.strictEqual(yield* finish(n), sent)
-          assert.deepStrictEqual([logs[n], yield* markersOf(n)], [
+          assert.deepStrictEqual([logs[n], yield* patchMarkersOf(n)], [
             n === 2 ? [sent, sent] : [sent],
             sent === "mail" ? [sent] : []
           ])
@@ -185,7 +185,7 @@ workflowSuite("patches", (test) => {
         ]
         for (const [n, message] of messages.entries()) {
           assert.match(yield* defectOf(Flow.execute({ n })), message)
-          assert.deepStrictEqual(yield* markersOf(n), [])
+          assert.deepStrictEqual(yield* patchMarkersOf(n), [])
           yield* Tenant.transact(Admin.workflows.remove("Flow", yield* Flow.executionId({ n })))
         }
         assert.match(yield* defectOf(call("mail") as Effect.Effect<unknown>), /"mail".*in the function of a workflow/)
@@ -221,7 +221,7 @@ workflowSuite("patches", (test) => {
         inOrder(step(log, "first"), sent, Effect.as(DgenWorkflow.patched("late"), ""), Effect.fail("refused"))
       const retry = Effect.fnUntraced(function*(from: string, body: Body) {
         yield* Tenant.transact(Admin.workflows.retry("Flow", yield* start(), { from }))
-        const markers = yield* markersOf()
+        const markers = yield* patchMarkersOf()
         const { stop } = yield* startFlow(body)
         return yield* Effect.as(Effect.andThen(untilStatus("failed"), stop), markers)
       })

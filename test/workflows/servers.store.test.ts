@@ -241,7 +241,7 @@ Support.workflowSuite("the key in a continuation", (test) => {
   )
 })
 
-const fencedWrite = transact(Effect.andThen(DgenWorkflow.checkLeaseTx, increment("writes"))).pipe(
+const leasedWrite = transact(Effect.andThen(DgenWorkflow.checkLeaseTx, increment("writes"))).pipe(
   Effect.match({ onSuccess: () => "written", onFailure: ({ _tag }) => _tag })
 )
 
@@ -250,7 +250,7 @@ Support.workflowSuite("leases", (test) => {
     "a workflow is taken over after its own lease timeout, and checkLeaseTx refuses the earlier run",
     Effect.gen(function*() {
       const [log, resumed] = [[] as Array<string>, yield* Deferred.make<void>()]
-      const write = Effect.map(fencedWrite, (result) => log.push(result))
+      const write = Effect.map(leasedWrite, (result) => log.push(result))
       const execute = Effect.uninterruptible(Effect.all([write, Deferred.await(resumed), write], { discard: true }))
       const Quick = Plain.annotate(DgenWorkflow.Limits, { leaseTimeout: "2 seconds" })
       const worker = Quick.toLayer(() => Activity.make({ name: "stream", execute }))
@@ -275,7 +275,7 @@ Support.workflowSuite("leases", (test) => {
     "a fenced transaction does not commit if the lease ends after its check",
     Effect.gen(function*() {
       const log: Array<string> = []
-      const execute = Effect.uninterruptible(Effect.map(fencedWrite, (result) => void log.push(result)))
+      const execute = Effect.uninterruptible(Effect.map(leasedWrite, (result) => void log.push(result)))
       const process = yield* startProcess(Plain.toLayer(() => Activity.make({ name: "stream", execute })))
       const [checked, revoked] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
       process.delayRequest("writes", Effect.andThen(Deferred.succeed(checked, undefined), Deferred.await(revoked)))
@@ -291,7 +291,7 @@ Support.workflowSuite("leases", (test) => {
     "checkLeaseTx refuses a fiber that outlives its activity, and is a defect outside an activity",
     Effect.gen(function*() {
       let leaked: Fiber.Fiber<string>
-      const leak = Effect.map(Effect.forkDetach(Effect.delay(fencedWrite, 100)), (fiber) => void (leaked = fiber))
+      const leak = Effect.map(Effect.forkDetach(Effect.delay(leasedWrite, 100)), (fiber) => void (leaked = fiber))
       yield* startProcess(Flow.toLayer(() =>
         Effect.andThen(
           Activity.make({ name: "leak", execute: leak }),
@@ -299,7 +299,7 @@ Support.workflowSuite("leases", (test) => {
         )
       ))
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "Halt")
-      assert.include(yield* defectOf(fencedWrite), "checkLeaseTx: use it in an activity")
+      assert.include(yield* defectOf(leasedWrite), "checkLeaseTx: use it in an activity")
     })
   )
 })

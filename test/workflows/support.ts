@@ -8,7 +8,7 @@ import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { workflowsPrefix } from "../../src/internal/workflows/storage/layout.ts"
 import { harness } from "../jobs/support.ts"
-import { createsMarker, interceptCommits } from "../support/commits.ts"
+import { createsCommitMarker, interceptCommits } from "../support/commits.ts"
 import { containing } from "../support/matchers.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import { until } from "../support/until.ts"
@@ -143,7 +143,7 @@ export const startProcess = Effect.fnUntraced(function*<E>(
       return delay
     })
   const delaying = interceptCommits(backend, (request, commit) => {
-    if (createsMarker(request)) store.transactions--
+    if (createsCommitMarker(request)) store.transactions--
     if (late === undefined) return commit
     return late.isReply ? Effect.tap(commit, takeDelay(request)) : Effect.andThen(takeDelay(request), commit)
   })

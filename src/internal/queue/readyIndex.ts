@@ -4,7 +4,7 @@
  * work, and such servers are _hosted_. The module also declares the list and the count of all servers.
  *
  * The invariants prevent a message that no host finds: a host reads to the end of a queue, a sender commits a message
- * and the marker, and the host then clears that marker.
+ * and the ready marker, and the host then clears that marker.
  *
  * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and notifies the
  *    server's host. These are blind writes, so enqueues never conflict.

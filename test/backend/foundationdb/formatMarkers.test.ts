@@ -28,7 +28,7 @@ const fenceTests = (load: () => Promise<FdbModule>, clusterFile?: string) => {
     load
   )
   let tenants = 0
-  /** Two backend layers, and a tenant whose marker the first has cached. */
+  /** Two backend layers, and a tenant whose format marker the first has cached. */
   const setup = Effect.gen(function*() {
     const advance = yield* freezeTime
     const [local, other] = [yield* connect, yield* connect]

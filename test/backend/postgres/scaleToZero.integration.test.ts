@@ -138,7 +138,7 @@ test("the jobs of a paused concurrency key wake a deployment only when the pause
   const pause = (millis: number) =>
     transact(Mails.setLimits({ concurrencyKey: "acme", pausedUntil: Date.now() + millis }))
   yield* Effect.all([pause(3_600_000), transact(Mails.add(1, null, { concurrencyKey: "acme" })), store.assertIdle])
-  // A claim replaces the key's marker with a hold.
+  // A claim replaces the key's ready marker with a hold.
   yield* Effect.all([Mails.accept({ timeout: 0 }), store.assertIdle])
   yield* Effect.all([pause(1_000), Mails.accept({ timeout: 0 }), store.assertWakes(Worker)])
 })

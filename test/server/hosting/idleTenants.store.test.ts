@@ -5,7 +5,7 @@ import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant } 
 import { Workflow } from "effect/workflow"
 import { Membership } from "../../../src/internal/server/hosting/membership.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { createsMarker } from "../../support/commits.ts"
+import { createsCommitMarker } from "../../support/commits.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { byTier } from "../../support/tier.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
@@ -49,7 +49,7 @@ const startReplica = Effect.fnUntraced(function*<E>(count: number, layer: Layer.
       getRange: (...args) => read(driver.getRange(...args)),
       commit: (request, onPreCommit) => {
         if (request.mutations.length > 0 && link.isRefusing) return Effect.fail(refusal)
-        if (request.mutations.length > 0 && !createsMarker(request)) link.commits++
+        if (request.mutations.length > 0 && !createsCommitMarker(request)) link.commits++
         return driver.commit(request, onPreCommit)
       },
       close: () => driver.close()

@@ -244,10 +244,10 @@ storeSuite((name, backend) => {
           // commit.
           before: (request) =>
             Effect.suspend(() => {
-              const clearsMarker = request.mutations.some((mutation) =>
+              const clearsReadyMarker = request.mutations.some((mutation) =>
                 mutation.op === "clear" && readyPrefix.equals(Buffer.from(mutation.key).subarray(0, readyPrefix.length))
               )
-              if (!clearsMarker || sent >= 20) return Effect.void
+              if (!clearsReadyMarker || sent >= 20) return Effect.void
               return Effect.orDie(cart.cast("Add", { sku: `${++sent}` }))
             })
         })

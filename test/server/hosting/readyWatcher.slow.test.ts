@@ -82,7 +82,7 @@ describe("the ready watcher", () => {
     Effect.gen(function*() {
       yield* notify(range(0, 1_000))
       const { host, watcher } = yield* startWatcher(300)
-      // Some of these markers lie before the position of the waiting scan.
+      // Some of these ready markers lie before the position of the waiting scan.
       yield* Effect.andThen(notify(range(1_000, 1_100)), settle)
       assert.strictEqual(host.accepted.size, 300)
       host.capacity = Infinity

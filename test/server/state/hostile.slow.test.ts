@@ -47,10 +47,10 @@ const replaced = (index: number, value: Uint8Array | string): ReadonlyArray<Row>
 const deepEntry = Array.from({ length: 200 }, () => [1, "d"]).flat()
 
 const corruptCases: Record<string, readonly [ReadonlyArray<Row>, string]> = {
-  "entries without a marker key": [without(0), ""],
-  "a marker key that is not empty": [replaced(0, "1"), ""],
+  "entries without a layout marker": [without(0), ""],
+  "a layout marker that is not empty": [replaced(0, "1"), ""],
   "a missing entry": [without(1), "a"],
-  "items without a marker key": [without(2), "list"],
+  "items without a layout marker": [without(2), "list"],
   "an item without an order key": [without(3), "list.x"],
   "an order key without an item": [without(4), "list.x"],
   "two items with the same order key": [replaced(5, "a0"), "list"],
@@ -62,7 +62,7 @@ const corruptCases: Record<string, readonly [ReadonlyArray<Row>, string]> = {
   "a truncated term": [replaced(4, pack({ id: "x", n: 1 }).subarray(0, 5)), "list.x"],
   "a part with two encodings": [[...validRows, [[2], ""]], ""],
   "an unknown encoding": [[[[3], ""]], ""],
-  "a marker key followed by an unknown encoding": [[...validRows, [[1, "list", 7], ""]], "list"],
+  "a layout marker followed by an unknown encoding": [[...validRows, [[1, "list", 7], ""]], "list"],
   "an entry without an encoding": [[...validRows, [[1, "b"], ""]], "b"],
   "an entry whose name is not a string": [[...validRows, [[1, 5, 0, 1, 1], ""]], ""],
   "an item whose id is not a string": [[...validRows, [[1, "list", 2, null], ""]], "list"],

@@ -142,10 +142,10 @@ const normalizeShape = (part: unknown): unknown => {
 const formatMutation = (mutation: Backend.Mutation): string => {
   const key = "key" in mutation ? mutation.key : mutation.begin
   const text = Buffer.from(key).toString("latin1")
-  const from = text.indexOf(PREFIX_MARKER)
-  return `${mutation.op} ${JSON.stringify(text.slice(from + PREFIX_MARKER.length))}`
+  const from = text.indexOf(PACKED_PREFIX)
+  return `${mutation.op} ${JSON.stringify(text.slice(from + PACKED_PREFIX.length))}`
 }
-const PREFIX_MARKER = Buffer.from(Tuple.pack(["test"])).toString("latin1")
+const PACKED_PREFIX = Buffer.from(Tuple.pack(["test"])).toString("latin1")
 
 /** Serializes a value with its key order, which is visible to handlers that iterate over an object. */
 const keyOrder = (value: unknown): string =>

@@ -14,11 +14,11 @@ it.effect("the consistency check accepts a process whose first commit marker was
   Effect.gen(function*() {
     const write = Tenant.transact(Effect.andThen(Effect.yieldNow, Transaction.add(["count"], 1)))
     yield* Effect.replicateEffect(write, 3, { concurrency: 3 })
-    const clearFirstMarker = withAttempt((tx) => {
+    const clearCommitMarker = withAttempt((tx) => {
       const { begin, end } = Tuple.range([], processesPrefix(tx.prefix))
       return Effect.map(tx.getRange(begin, end, { limit: 1 }), ([first]) => tx.clear(first!.key))
     })
-    // Another tenant layer clears the marker, because a transaction of this layer could write it again.
-    yield* Effect.provide(Tenant.transact(clearFirstMarker), Layer.fresh(Tenant.layer(["markers"])))
+    // Another tenant layer clears the commit marker, because a transaction of this layer could write it again.
+    yield* Effect.provide(Tenant.transact(clearCommitMarker), Layer.fresh(Tenant.layer(["markers"])))
     assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
   }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["markers"]), store))))

@@ -259,7 +259,7 @@ describe("late commits", () => {
         yield* Effect.gen(function*() {
           yield* giveUp(late)
           timeline.advance()
-          // This transaction starts before the steps of the recovery, which need the marker's deletion too.
+          // This transaction starts before the steps of the recovery, which need the commit marker's deletion too.
           assert.isUndefined(yield* check)
           assert.isUndefined(yield* Effect.andThen(late.arrive, check))
         }).pipe(onTenant({ ...late.backend, timeline }, "failover"))

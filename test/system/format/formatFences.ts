@@ -12,9 +12,12 @@ import { retrying } from "../../support/timeline.ts"
 import { untilTrue } from "../../support/until.ts"
 
 export interface FormatFence {
-  /** Sets the format version, and returns when no transaction of another version can commit. A negative one fences. */
+  /**
+   * Sets the format version, and returns when no transaction of another version can commit. A negative one is a format
+   * fence.
+   */
   readonly set: (format: number) => Effect.Effect<void>
-  /** Reads what has been committed, in spite of the fence. */
+  /** Reads what has been committed, in spite of the format fence. */
   readonly contents: Effect.Effect<unknown>
 }
 
@@ -60,7 +63,7 @@ export const postgresFence = (url: string, schema: string): FormatFence => {
   }
 }
 
-/** The key of the marker that stops the opening, creation and removal of all tenants. */
+/** The key of the format marker that stops the opening, creation and removal of all tenants. */
 export const STORE_MARKER = Tuple.pack([2 ** 36])
 
 const CHANGE_METADATA_VERSION: Backend.Mutation = {
@@ -71,8 +74,9 @@ const CHANGE_METADATA_VERSION: Backend.Mutation = {
 }
 
 /**
- * The fence of one directory, on FoundationDB and on a driver of `Driver.make`. A migration sets it on `STORE_MARKER`,
- * or on FoundationDB on a directory that encloses its tenants. It then lists the tenants, and sets it on each.
+ * The format fence of one directory, on FoundationDB and on a driver of `Driver.make`. A migration sets it on
+ * `STORE_MARKER`, or on FoundationDB on a directory that encloses its tenants. It then lists the tenants, and sets it
+ * on each.
  */
 export const markerFence = (backend: Backend.Backend["Service"], prefix: Uint8Array): FormatFence => ({
   set: (format) => {

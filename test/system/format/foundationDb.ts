@@ -12,7 +12,7 @@ import * as Dump from "./dump.ts"
 
 const moveTo = (prefix: Uint8Array, key: Uint8Array) => Buffer.concat([prefix, key.subarray(Dump.prefixOf(key).length)])
 
-/** Replaces the random id in a marker with one of the same length. */
+/** Replaces the random id in a format marker with one of the same length. */
 const withFixedId = (marker: Uint8Array) =>
   Tuple.pack(
     Tuple.unpack(marker).map((part) => part instanceof Uint8Array ? new Uint8Array(part.length).fill(1) : part)

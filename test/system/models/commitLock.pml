@@ -52,7 +52,7 @@ Call calls[4]
 #define OLDEST(commits) ((commits) & -(commits))
 #define MAY_FAIL (faults < FAULTS)
 
-/* The commits that wrote what a client reads: X, and its marker, `store/transaction/retries/commitMarkers.ts` (write). */
+/* The commits that wrote what a client reads: X, and its commit marker, `store/transaction/retries/commitMarkers.ts` (write). */
 #define READS(client) (writtenBy[0] | writtenBy[client])
 #ifdef WITHOUT_MARKER_CONFLICT
 #define READ_CONFLICTS (c.sender == 1 -> writtenBy[0] : 0)

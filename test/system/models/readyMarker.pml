@@ -6,7 +6,7 @@
  * Each behaviour has up to FAULTS of these faults: host 0 crashes or is wrongly taken over, a watch is lost, unread entries of
  * the log are trimmed, a run queue is full, or the client gives up a commit, which arrives at any later time or never.
  *
- * Safety: a queued message has a marker, no update is lost or repeated, and a guest overtakes no message. A message waits for
+ * Safety: a queued message has a ready marker, no update is lost or repeated, and a guest overtakes no message. A message waits for
  * a poll only after a lost watch, or if host 0 crashes before host 1 has seen it or before its commit has arrived.
  *
  * Not modelled: alarms, locks, delegation, failing handlers, the time for which a busy server keeps its marker, the reconciler,
@@ -31,7 +31,7 @@
 #define FAULTS 1
 #endif
 
-/* A marker's value is its sender's id. The unread part of the log is reduced to its latest id and a bit for an empty entry. */
+/* A ready marker's value is its sender's id. The unread part of the log is reduced to its latest id and a bit for an empty entry. */
 #define CLIENT 1
 #define GUEST 2
 #define EMPTY_ENTRY 4
@@ -201,7 +201,7 @@ commit:
       if :: hasMessage -> handle(); queued-- :: else fi
       if :: clears -> setMarker(0) :: else fi
       assert(marker || !queued)
-    :: else -> clears = false; h.isMarkerUnchanged = false /* A retry leaves the marker. */
+    :: else -> clears = false; h.isMarkerUnchanged = false /* A retry leaves the ready marker. */
       if :: h.life == OPEN && queued -> seenState = state; hasMessage = true; goto commit :: else fi
     fi
 reply:

@@ -158,7 +158,7 @@ it.live("a transaction that has passed another in the common list and then waits
       }
       const start = (body: Body, millis: number) => Effect.forkChild(Effect.delay(Tenant.transact(body), millis))
       const program = Effect.gen(function*() {
-        // Each concurrent transaction first commits a marker of its own, which later transactions reuse.
+        // Each concurrent transaction first creates a commit marker of its own, which later transactions reuse.
         yield* Effect.replicateEffect(Tenant.transact(Effect.sleep(50)), 4, { concurrency: 4 })
         // After this conflict, transfers that use the accounts 1 to 4 join the common list.
         commits.push(failWith("Conflict"))

@@ -12,7 +12,7 @@ import { decodeNamed } from "../../../src/internal/tools/admin/operation/input.t
 import type { Mutation } from "../../../src/internal/tools/admin/operation/operation.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
 import { interceptedTenant } from "../../server/support.ts"
-import { commitWith, createsMarker, failWith, interceptCommits, setting } from "../../support/commits.ts"
+import { commitWith, createsCommitMarker, failWith, interceptCommits, setting } from "../../support/commits.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS, until } from "../dashboard/support.ts"
@@ -47,7 +47,7 @@ const storedText = Effect.gen(function*() {
 const withOnlyCommits = Effect.fnUntraced(function*<A, E>(count: number, effect: Effect.Effect<A, E, Tenant.Tenant>) {
   const tenant = yield* CurrentTenant
   const backend = interceptCommits(tenant.backend, (request, commit) => {
-    if (request.mutations.length > 0 && !createsMarker(request)) count--
+    if (request.mutations.length > 0 && !createsCommitMarker(request)) count--
     return count < 0 ? failWith("InvalidArgument") : commit
   }, { includesReadOnly: true })
   return yield* Effect.provideService(effect, CurrentTenant, { ...tenant, backend })

@@ -6,8 +6,8 @@
  *
  * Owner: the backend layer's session.
  *
- * 1. A removal, a format fence and `fdbrestore` change the metadata version. A marker that was valid at a metadata
- *    version is therefore valid in every later snapshot with that version.
+ * 1. A removal, a format fence and `fdbrestore` change the metadata version. A format marker that was valid at a
+ *    metadata version is therefore valid in every later snapshot with that version.
  * 2. Only valid markers are remembered, because the creation of a tenant does not change the metadata version.
  * 3. A change after the snapshot is caught by the commit's read conflict on the marker. There is none on the metadata
  *    version, so the removal of one tenant aborts no transaction of another.
@@ -25,12 +25,12 @@ const METADATA_VERSION_KEY = Buffer.from("\xff/metadataVersion", "latin1")
 const METADATA_VERSION_OPERAND = new Uint8Array(14)
 
 /**
- * Time after which all markers are forgotten. It bounds the cache's size, and the time for which a tenant is used after
- * other software has deleted it without changing the metadata version.
+ * Time after which all format markers are forgotten. It bounds the cache's size, and the time for which a tenant is
+ * used after other software has deleted it without changing the metadata version.
  */
 export const FORMAT_MARKER_TTL_MILLIS = 1_000
 
-/** Makes every process read its markers again once `transaction` has committed. */
+/** Makes every process read its format markers again once `transaction` has committed. */
 export const changeMetadataVersion = (fdb: FdbModule, transaction: FdbTransaction): void =>
   transaction.atomicOpNative(fdb.MutationType.SetVersionstampedValue, METADATA_VERSION_KEY, METADATA_VERSION_OPERAND)
 
@@ -43,7 +43,7 @@ const readMetadataVersion = (snapshot: FdbTransaction): Promise<Uint8Array | und
 const toText = (version: Uint8Array | undefined): string => version === undefined ? "" : Bytes.toLatin1(version)
 
 export class FormatMarkerCache {
-  /** The metadata version at which each marker was valid, by the marker's key. Both are latin1 strings. */
+  /** The metadata version at which each format marker was valid, by the marker's key. Both are latin1 strings. */
   #validAt = new Map<string, string>()
   #expiresAtMillis = -Infinity
 

@@ -28,9 +28,9 @@
  *    read, even for a snapshot read.
  * 8. A transaction belongs to the epoch in which it began. Each detected restore starts a new epoch
  *    (`restoreDetector.ts`). If the commit is acknowledged in a later one, the result is unknown.
- * 9. A transaction cannot commit, even if it is read-only, unless its tenant has the marker of this format. The marker
- *    is checked together with the first read (`formatMarkerCache.ts`), and a commit has a read conflict on it. So no
- *    commit follows the tenant's removal, or the start of a migration, which changes the marker first.
+ * 9. A transaction cannot commit, even if it is read-only, unless its tenant has a format marker of this version. That
+ *    key is checked together with the first read (`formatMarkerCache.ts`), and a commit has a read conflict on it. So
+ *    no commit follows the tenant's removal, or the start of a migration, which changes the marker first.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"

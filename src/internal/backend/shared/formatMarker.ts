@@ -7,8 +7,8 @@
  * every commit conflicts with a change of that row. The marker's key is the prefix itself. No tuple encodes to that
  * key, and it is removed with the directory.
  *
- * Before a later library migrates a directory, it writes another version into the marker. That version is a _format
- * fence_, which shuts this library out.
+ * Before a later library migrates a directory, it writes another version into the format marker. That version is a
+ * _format fence_, which shuts this library out.
  */
 import * as Effect from "effect/Effect"
 import type { DriverTransaction, KeyValue } from "../../../Backend.ts"
@@ -28,11 +28,15 @@ import {
 import { removedError } from "./errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "./format.ts"
 
-/** Returns the key of the marker that shows that a key's directory exists. The marker itself needs no such check. */
+/**
+ * Returns the key of the format marker that shows that a key's directory exists. The marker itself needs no such check.
+ */
 export const formatMarkerOf = (key: Uint8Array | undefined): Uint8Array | undefined =>
   key?.[0] === PREFIX_TYPE_CODE && key.length > PREFIX_BYTES ? key.subarray(0, PREFIX_BYTES) : undefined
 
-/** A random id follows the version, so that a marker that was cleared and written again differs from the old one. */
+/**
+ * A random id follows the version, so that a format marker that was cleared and written again differs from the old one.
+ */
 export const makeFormatMarker = (): Uint8Array =>
   Tuple.pack([FORMAT_VERSION, globalThis.crypto.getRandomValues(new Uint8Array(8))])
 
@@ -41,11 +45,15 @@ const checkFormat = (store: string, marker: Uint8Array | undefined): BackendErro
   return format === FORMAT_VERSION ? undefined : formatMismatch(store, typeof format === "number" ? format : undefined)
 }
 
-/** Returns the error for a commit in a directory with this marker, unless the directory exists in this format. */
+/**
+ * Returns the error for a commit in a directory with this format marker, unless the directory exists in this format.
+ */
 export const checkFormatMarker = (marker: Uint8Array | undefined): BackendError | undefined =>
   marker === undefined ? removedError() : checkFormat("The tenant", marker)
 
-/** Returns the error for opening a directory with this first row, unless that row is a marker of this format. */
+/**
+ * Returns the error for opening a directory with this first row, unless that row is a format marker of this version.
+ */
 export const checkFirstRow = (
   path: ReadonlyArray<string>,
   prefix: Uint8Array,
@@ -54,8 +62,8 @@ export const checkFirstRow = (
   checkFormat(`The tenant ${JSON.stringify(path)}`, Tuple.equalsBytes(first.key, prefix) ? first.value : undefined)
 
 /**
- * Returns an error about `subject` if its marker has another format version. A missing or unreadable one is no format
- * fence.
+ * Returns an error about `subject` if its format marker has another format version. A missing or unreadable one is no
+ * format fence.
  */
 export const checkFormatFence = (subject: string, marker: Uint8Array | undefined): BackendError | undefined => {
   const hasVersion = marker !== undefined && typeof unpackOrEmpty(marker)[0] === "number"
@@ -91,7 +99,7 @@ export const requireNoFormatFence = (driver: DriverTransaction): DriverTransacti
 
 /**
  * Wraps the transactions of tenants. A commit fails unless its directory exists in this format, and conflicts with a
- * change of the marker. The first key that the transaction uses shows which directory that is.
+ * change of the format marker. The first key that the transaction uses shows which directory that is.
  */
 export const requireFormatMarker = (driver: DriverTransaction): DriverTransaction => {
   let formatMarkerKey: Uint8Array | undefined

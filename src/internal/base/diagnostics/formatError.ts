@@ -242,7 +242,7 @@ const describeByFields = (thrown: object) => {
   const rawName = nameIfNoMessage(thrown)
   if (typeof rawName !== "string") return undefined
   const name = sanitizeText(rawName, MAX_PART_CHARS)
-  // The markers of Effect's types start with a tilde.
+  // Effect's type ids start with a tilde.
   const fields = primitiveFields(thrown)
     .filter(([key, value]) => !/^(_tag$|message$|stack$|~)/.test(key) && !(key === "name" && value === name))
   const texts = [...fields.slice(0, MAX_PARTS).map(formatField), ...fields.length > MAX_PARTS ? ["…"] : []]

@@ -77,7 +77,7 @@ const durationToString = ({ value }: Duration.Duration): string => {
 /** Returns `undefined` for an instance of an unrecognised class. */
 export const toContainer = (value: object): Container | undefined => {
   if (value instanceof Container) return value
-  // Effect's guards test for marker properties, which a JSON value can imitate, so plain objects are checked first.
+  // Effect's guards test for type ids, which a JSON value can imitate, so plain objects are checked first.
   if (isPlainObject(value)) return unordered("Object", ownProperties(value, ownKeys(value)))
   const type: { readonly name?: string } | undefined = Object.getPrototypeOf(value).constructor
   // A subclass of a built-in class can add fields, so it is treated as an unrecognised class.

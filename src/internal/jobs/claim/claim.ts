@@ -17,9 +17,9 @@
  *    wait also ends when the wall clock reaches the next due time, even if the clock is adjusted. At `maxRunning`, the
  *    caller waits for `changedWatch` instead, which changes whenever a job stops running, even in a process that does
  *    not know the limit.
- * 3. One claim restores a limited number of markers. If more are due (`hasDueReadyMarkers`), further claims restore
- *    them even while the worker has no room for a job. Otherwise, a key's delayed job would go unseen until enough jobs
- *    of other keys had ended to trigger those claims.
+ * 3. One claim restores a limited number of ready markers. If more are due (`hasDueReadyMarkers`), further claims
+ *    restore them even while the worker has no room for a job. Otherwise, a key's delayed job would go unseen until
+ *    enough jobs of other keys had ended to trigger those claims.
  */
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
@@ -125,9 +125,10 @@ const readTypeLimits = (
 /**
  * Restores the ready markers whose time has come, and returns the time at which the next one does.
  *
- * A key at a limit has a _hold_, which keeps its markers away. A hold is _foreign_ if a version of the application with
- * other limits has made it. Ending such a hold wakes the workers of both versions. If this claim then neither starts
- * the key's job nor holds the key, the other version holds it again, and the two repeat that in a busy loop.
+ * A key at a limit has a _hold_, which keeps its ready markers away. A hold is _foreign_ if a version of the
+ * application with other limits has made it. Ending such a hold wakes the workers of both versions. If this claim then
+ * neither starts the key's job nor holds the key, the other version holds it again, and the two repeat that in a busy
+ * loop.
  *
  * So a claim without room for a job ends no foreign hold. Other obstacles, such as undecodable data, show only in the
  * scan. A process that has ended foreign holds therefore waits before it ends more, unless it has started a job since.

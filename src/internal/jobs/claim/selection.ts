@@ -18,7 +18,7 @@
  * 3. A few slots go by round-robin instead, or a key would wait for as long as one of its jobs runs while other keys
  *    have none.
  * 4. A claim visits `VISITS` keys of a level, and more only if they lack jobs. Its cost therefore depends neither on a
- *    backlog nor on the number of keys, apart from markers that it removes, which no later claim sees again.
+ *    backlog nor on the number of keys, apart from ready markers that it removes, which no later claim sees again.
  */
 import * as Effect from "effect/Effect"
 import type * as Random from "effect/Random"

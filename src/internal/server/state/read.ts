@@ -11,13 +11,15 @@
  *
  * ```
  * <prefix> 0 <i> <n>          term: its MessagePack encoding, as a chunked value
- * <prefix> 1                  assigns: marker, present even without entries
+ * <prefix> 1                  assigns: layout marker, present even without entries
  * <prefix> 1 <key> ...        entry: a term, assigns or components
- * <prefix> 2                  components: marker, present even without items
+ * <prefix> 2                  components: layout marker, present even without items
  * <prefix> 2 <id>             order key of an item
  * <prefix> 2 <id> ...         item: a term, assigns or components
  * <prefix> 3 <number>         a pack of rows, only at the top level (`packs.ts`)
  * ```
+ *
+ * A _layout marker_ is a row with an empty value, which tells an empty object or list from a missing one.
  *
  * A key or an id with a lone surrogate is stored as WTF-8 in a byte string, because a tuple's strings are UTF-8.
  *
@@ -110,13 +112,13 @@ export interface StoredTerm {
 export interface StoredAssigns {
   readonly tag: typeof ASSIGNS
   size: number
-  hasMarker: boolean
+  hasLayoutMarker: boolean
   readonly entries: Map<string, NodeRef>
 }
 export interface StoredComponents {
   readonly tag: typeof COMPONENTS
   size: number
-  hasMarker: boolean
+  hasLayoutMarker: boolean
   readonly items: Map<string, StoredItem>
 }
 
@@ -183,8 +185,8 @@ const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: K
       return stored
     }
     if (elements.length === index + 1) {
-      if (value.length > 0) throw new CodecError(path, "a marker key has a non-empty value")
-      stored.hasMarker = true
+      if (value.length > 0) throw new CodecError(path, "a layout marker has a non-empty value")
+      stored.hasLayoutMarker = true
       stored.size += size
       return
     }
@@ -211,9 +213,9 @@ const emptyNode = (tag: Tuple.Element | undefined, path: Path): StoredNode => {
     case TERM:
       return { tag, size: 0, chunks: [], json: undefined }
     case ASSIGNS:
-      return { tag, size: 0, hasMarker: false, entries: new Map() }
+      return { tag, size: 0, hasLayoutMarker: false, entries: new Map() }
     case COMPONENTS:
-      return { tag, size: 0, hasMarker: false, items: new Map() }
+      return { tag, size: 0, hasLayoutMarker: false, items: new Map() }
     default:
       throw new CodecError(path, "invalid key in the stored state")
   }
@@ -248,7 +250,7 @@ export const toJson = (stored: StoredNode, path: Path): unknown => {
     stored.json = decodeMsgpack(bytes, path)
     return stored.json
   }
-  if (!stored.hasMarker) throw new CodecError(path, "entries are stored without their marker key")
+  if (!stored.hasLayoutMarker) throw new CodecError(path, "entries are stored without their layout marker")
   if (stored.tag === COMPONENTS) {
     return itemsInOrder(stored, path).map((item) => toJson(item.stored, [...path, item.id]))
   }

@@ -91,7 +91,8 @@ const nextNumber = Effect.fnUntraced(function*(tx: Attempt) {
 
 /**
  * Returns the conflict key of a packed server, or of the records that name none. It never has a value. A conflict on
- * the server's own rows would make an append retry after each of its messages.
+ * the server's own rows would make an append retry after each of its messages. The word `fence` in this key has
+ * nothing to do with a format fence or a fencing token.
  */
 const conflictKey = (tx: Attempt, server: Uint8Array = new Uint8Array(0)): Uint8Array =>
   Bytes.concat(Tuple.pack(["audit", "fence"], Table.Library.prefix(tx.prefix, [])), server)

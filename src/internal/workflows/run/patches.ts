@@ -8,8 +8,8 @@
  *
  * Owner: the run.
  *
- * 1. Every run gets the same answer for a name. `true` is stored as a marker. `false` needs none: it is given only
- *    while the events of an earlier run are replayed, and every later run reaches the patch at that same place.
+ * 1. Every run gets the same answer for a name. `true` is stored as a patch marker. `false` needs none: it is given
+ *    only while the events of an earlier run are replayed, and every later run reaches the patch at that same place.
  * 2. A marker commits before the next activity has an effect, or a replay would take the old code after the new code
  *    has acted. The order of the events that have led to the patch commits no later (`stageMarks`), so every replay
  *    that finds the marker gets as far as the patch.
@@ -37,9 +37,14 @@ export class Patches {
   readonly #run: Run
   /** The patches for which this run has answered `false`. */
   readonly #answeredFalse = new Set<string>()
-  /** The markers that this run has yet to reach, by key. One that it never reaches shows that the code has changed. */
+  /**
+   * The patch markers that this run has yet to reach, by key. One that it never reaches shows that the code has
+   * changed.
+   */
   readonly #unreached = new Map<string, MustReachIn>()
-  /** A deprecated patch that the execution has passed without a marker, so that it may have taken the old code. */
+  /**
+   * A deprecated patch that the execution has passed without a patch marker, so that it may have taken the old code.
+   */
   #deprecatedWithoutMarker: string | undefined
 
   constructor(run: Run) {
@@ -65,8 +70,8 @@ export class Patches {
   }
 
   /**
-   * Stores a `"retired"` marker, so that a version that still has both branches takes the new one. A replay that passes
-   * here without a marker stores none, because the execution may have taken the old branch.
+   * Stores a `"retired"` patch marker, so that a version that still has both branches takes the new one. A replay that
+   * passes here without a marker stores none, because the execution may have taken the old branch.
    */
   deprecate(name: string): void {
     const { history, loop } = this.#run
@@ -78,8 +83,8 @@ export class Patches {
   }
 
   /**
-   * Frees later replays from reaching the markers, before an execution runs again after a defect. It may then reach
-   * them only after new activities, or never.
+   * Frees later replays from reaching the patch markers, before an execution runs again after a defect. It may then
+   * reach them only after new activities, or never.
    */
   deprecateAll(): void {
     for (const key of this.#run.history.entries.keys()) {
@@ -95,7 +100,7 @@ export class Patches {
         "code, and call DgenWorkflow.patched again instead of deprecatePatch"
   }
 
-  /** Describes why the run may not go beyond its history. With `part`, only the markers of that part count. */
+  /** Describes why the run may not go beyond its history. With `part`, only the patch markers of that part count. */
   findMismatch(part?: MustReachIn): string | undefined {
     for (const [key, expected] of this.#unreached) {
       if (part !== undefined && part !== expected) continue
@@ -105,13 +110,13 @@ export class Patches {
     return undefined
   }
 
-  /** Writes a marker. For a new one, `hasNewEvents` makes the run commit before its next activity (2). */
+  /** Writes a patch marker. For a new one, `hasNewEvents` makes the run commit before its next activity (2). */
   #storeMarker(key: string, value: MustReachIn): void {
     const { history, loop, now } = this.#run
     const marker = history.entries.get(key)
     if (marker === undefined) {
-      // An operator's retry cuts the history, and must keep the marker exactly if it keeps the event that led to the
-      // patch. The note names that event, because other events of the same commit can be stored between the two.
+      // An operator's retry cuts the history, and must keep the patch marker exactly if it keeps the event that led to
+      // the patch. The note names that event, because other events of the same commit can be stored between the two.
       loop.note(key, this.#run.isFinalizing ? undefined : loop.position)
       this.#run.stageMarks()
       loop.hasNewEvents = true

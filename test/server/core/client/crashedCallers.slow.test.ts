@@ -27,7 +27,7 @@ const crashDuring = Effect.fnUntraced(function*(world: World, call: Effect.Effec
 })
 
 /** Lets the maximum call timeout pass while nothing runs, and then runs only another server of the definition. */
-const leavesNoMarker = Effect.fnUntraced(function*(hosted: boolean) {
+const leavesNoWaitingMarker = Effect.fnUntraced(function*(hosted: boolean) {
   yield* Effect.sleep("24 hours")
   yield* accounts("Account", hosted).open([2])
   yield* Effect.sleep("50 minutes")
@@ -46,7 +46,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
       (world) =>
         Effect.gen(function*() {
           yield* crashDuring(world, Effect.flatMap(open, (account) => account.call("Hang")))
-          yield* leavesNoMarker(hosted)
+          yield* leavesNoWaitingMarker(hosted)
         })
     )
 
@@ -59,7 +59,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
           const server = yield* world.spawn("server", Effect.provide(Effect.andThen(open, Effect.never), tenant))
           yield* crashDuring(world, call)
           yield* server.kill
-          yield* leavesNoMarker(hosted)
+          yield* leavesNoWaitingMarker(hosted)
         })
     )
 
@@ -68,7 +68,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
       (world) =>
         Effect.gen(function*() {
           yield* crashDuring(world, Effect.flatMap(open, (account) => account.priorityCall("Work")))
-          yield* leavesNoMarker(hosted)
+          yield* leavesNoWaitingMarker(hosted)
         })
     )
   })
@@ -85,7 +85,7 @@ simulated(
         yield* (yield* open([1])).priorityCall("Work")
       })
       yield* crashDuring(world, call)
-      yield* leavesNoMarker(true)
+      yield* leavesNoWaitingMarker(true)
     })
 )
 
@@ -100,7 +100,7 @@ simulated(
       )
       yield* server.exit
       yield* crashDuring(world, Effect.flatMap(Account.client({ tuid: [1] }), (account) => account.call("Hang")))
-      yield* leavesNoMarker(false)
+      yield* leavesNoWaitingMarker(false)
     })
 )
 
@@ -110,7 +110,7 @@ it.effect("a host that keeps running deletes the markers of a passivated server,
     const calls = yield* Effect.forkChild(Effect.flip(account.call("Hang")))
     yield* TestClock.adjust("1 minute")
     yield* Fiber.join(calls)
-    // A caller that times out deletes its marker, so the test writes those of crashed callers.
+    // A caller that times out deletes its waiting marker, so the test writes those of crashed callers.
     const keys = yield* serverKeys([1], "Account")
     const key = (id: number) => keys.waitingKey(0, new Uint8Array(20), id)
     yield* overwrite(Array.from({ length: 250 }, (_, id) => ({ op: "set", key: key(id), value: Uint8Array.of(2) })))

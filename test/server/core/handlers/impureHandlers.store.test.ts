@@ -219,14 +219,14 @@ storeSuite((name, backend) => {
       "the context hook of the application's tracer runs in a handler, and does not disable the refusal",
       Effect.gen(function*() {
         const { charge, counts } = makeBank()
-        const marker = Effect.sync(() => {})
+        const probe = Effect.sync(() => {})
         let sightings = 0
         const context: Tracer.Tracer["context"] = (primitive, fiber) => {
-          if (Object.is(primitive, marker)) sightings++
+          if (Object.is(primitive, probe)) sightings++
           return primitive["~effect/Effect/evaluate"](fiber)
         }
         const call = Effect.flatMap(
-          start({ pay: Effect.andThen(marker, charge) }, { deadLetterThreshold: 5 }),
+          start({ pay: Effect.andThen(probe, charge) }, { deadLetterThreshold: 5 }),
           (server) => Effect.flip(server.call("Call", "pay"))
         )
         assert.propertyVal(yield* Effect.withTracer(call, { ...otherTracer(), context }), "_tag", "DeadLettered")

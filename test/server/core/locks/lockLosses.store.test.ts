@@ -1,6 +1,6 @@
 /**
- * Tests locks whose owner finishes too late or never. The lock is broken, its owner is fenced, and its message is not
- * lost (rule R18).
+ * Tests locks whose owner finishes too late or never. The lock is broken, its owner cannot commit, and its message is
+ * not lost (rule R18).
  */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"

@@ -1,6 +1,6 @@
 /**
- * A model of a job queue, without queues, markers, counters or rate logs. It knows only the rows of the jobs and the stored
- * limits, which it follows through the commits of a run, and it checks two rules:
+ * A model of a job queue, without queues, ready markers, counters or rate logs. It knows only the rows of the jobs and
+ * the stored limits, which it follows through the commits of a run, and it checks two rules:
  *
  * 1. No job starts beyond a limit, during a pause, or before it is due.
  * 2. In a calm period, a job that nothing holds back starts within `MAX_WAIT_MILLIS` if a slot is free.

@@ -4,7 +4,7 @@
  */
 import { Clock, Effect, Exit, Layer, Scope, Semaphore } from "effect"
 import { Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
-import { type Commit, createsMarker, interceptCommits } from "../../../support/commits.ts"
+import { type Commit, createsCommitMarker, interceptCommits } from "../../../support/commits.ts"
 import { jumpTo } from "../../../support/virtualTime.ts"
 import type { Desk } from "./decisions.ts"
 import { cancelFirst } from "./operator.ts"
@@ -32,7 +32,7 @@ const makeScript = ({ orders }: Saga) => {
 const startProcess = Effect.fnUntraced(
   function*(saga: Saga, world: World["Service"], hook: (commit: Commit) => Commit) {
     const backend = yield* Backend.Backend
-    const hooked = interceptCommits(backend, (request, commit) => createsMarker(request) ? commit : hook(commit))
+    const hooked = interceptCommits(backend, (request, commit) => createsCommitMarker(request) ? commit : hook(commit))
     const begin = Effect.suspend(() => world.isDead() ? refuse : hooked.begin)
     const layer = workersOf(saga).pipe(
       Layer.provide(

@@ -12,7 +12,8 @@
  *
  * 1. Detection writes nothing, and a call that ends before its first check reads nothing.
  * 2. A search reads one snapshot and is bounded. It can therefore miss a cycle through servers with very many callers.
- * 3. A cycle is only logged. The marker of a process that was killed can outlive its call, so a cycle is not a proof.
+ * 3. A cycle is only logged. The waiting marker of a process that was killed can outlive its call, so a cycle is not a
+ *    proof.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"

@@ -2,9 +2,9 @@
  * Clears the ready marker of a hosted server in the batch that empties its queue, or in the commit that releases its lock.
  * The marker is the stored key by which hosts find the servers that have work, so it must stay while any is left.
  *
- * Suppose that a batch finds the queue empty, and a sender then enqueues a message and sets the marker. If the batch
- * still cleared it, no host would run that message, so the batch must conflict. The same holds for the agenda, the row
- * with the server's timers and its alarm, the time at which it is next due.
+ * Suppose that a batch finds the queue empty, and a sender then enqueues a message and sets the ready marker. If the
+ * batch still cleared it, no host would run that message, so the batch must conflict. The same holds for the agenda,
+ * the row with the server's timers and its alarm, the time at which it is next due.
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -34,7 +34,8 @@ export const isHostedAndDrained = (
  * Returns whether the server is left without a marker.
  */
 export const tryClearReadyMarker = (server: ServerInstance, tx: Attempt, hadWork: boolean): Effect.Effect<boolean> => {
-  // After a conflict the transaction leaves the marker, so that a busy producer cannot starve it or its shared commit.
+  // After a conflict the transaction leaves the ready marker, so that a busy producer cannot starve it or its shared
+  // commit.
   const hasConflicted = (tx.history?.conflicts ?? 0) > 0
   if (!server.runsOnHostOrGuest || hasConflicted) return Effect.succeed(false)
   const { keys } = server
@@ -44,10 +45,10 @@ export const tryClearReadyMarker = (server: ServerInstance, tx: Attempt, hadWork
     tx.clear(keys.pop)
     return true
   }
-  // A turn that finds neither messages nor a marker writes nothing.
+  // A turn that finds neither messages nor a ready marker writes nothing.
   const clearIfMarked = () => {
     if (hadWork) return Effect.succeed(clear())
-    return Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined ? true : clear())
+    return Effect.mapEager(tx.get(keys.ref.readyKey), (stored) => stored === undefined ? true : clear())
   }
   return Effect.flatMapEager(openAgenda(tx, keys), (agenda) => {
     // While the alarm is due, the ready marker must stay, so that a later turn fires the timers.

@@ -5,9 +5,10 @@
  * - waiting markers, which say that a caller awaits a reply. A caller that crashes leaves its marker behind.
  *
  * A background loop (a sweeper) finds them in the definition's expiry index, which is divided into shards, and ordered
- * by time. Each record has its own entry, so deleting it writes no other row of its server. All markers of a server
- * share one entry, its _expiry alarm_. A call whose reply is deferred sets that alarm. Other calls do not, because
- * handling them clears their markers. In case a marker stays anyway, a slow scan of the started servers sets the alarm.
+ * by time. Each record has its own entry, so deleting it writes no other row of its server. All waiting markers of a
+ * server share one entry, its _expiry alarm_. A call whose reply is deferred sets that alarm. Other calls do not,
+ * because handling them clears their markers. In case a marker stays anyway, a slow scan of the started servers sets
+ * the alarm.
  *
  * Owner: each host runs a sweeper for its shards. Started servers have no host, so a tenant layer that has started one
  * runs the scan, and a sweeper for all shards.
@@ -16,7 +17,8 @@
  *    and are never lost. The record or the expiry alarm is read with one, so only one of several processes handles it.
  * 2. A batch takes the earliest due entries of each shard. It clears each of them, even a stale or damaged one, so
  *    none hides the others.
- * 3. A server with more expired markers than one transaction deletes goes behind the other entries that are due.
+ * 3. A server with more expired waiting markers than one transaction deletes goes behind the other entries that are
+ *    due.
  */
 import * as Effect from "effect/Effect"
 import { getOrCreate } from "../../../base/collections/getOrCreate.ts"

@@ -5,7 +5,7 @@
  * so the server need not run.
  *
  * A call sets that alarm when it is deferred, or when it is a priority call and loses its lock. Other calls do not,
- * because the handling of their message clears the marker.
+ * because the handling of their message clears the waiting marker.
  * A slow scan sets the alarm for any marker that stays nevertheless (`hosting/reconciler.ts`,
  * `storage/agenda/expiry.ts`).
  */
@@ -19,7 +19,9 @@ import { ensureExpiryDueBy } from "./access.ts"
 /** The maximum call timeout, plus an hour for clock skew. */
 const LIFETIME_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
 
-/** Reads the oldest markers. One with a malformed key counts as expired, so that it does not hide the others. */
+/**
+ * Reads the oldest waiting markers. One with a malformed key counts as expired, so that it does not hide the others.
+ */
 const readOldest = (tx: Attempt, keys: ServerKeys, limit: number) =>
   mapRead(WaitingMarkers.of(keys).range(tx, { limit, snapshot: true }), (rows) =>
     rows.map(({ key, rawKey }) => {
@@ -28,15 +30,15 @@ const readOldest = (tx: Attempt, keys: ServerKeys, limit: number) =>
       return { key: rawKey, dueMillis: isTime(dueMillis) ? dueMillis : 0 }
     }))
 
-/** Returns the time at which the server's oldest marker expires, or `Infinity`. */
+/** Returns the time at which the server's oldest waiting marker expires, or `Infinity`. */
 export const nextWaitingMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
   Effect.map(readOldest(tx, keys, 1), ([oldest]) => oldest?.dueMillis ?? Infinity)
 
-/** Sets the alarm for the marker of a call that was sent at `sentMillis`. */
+/** Sets the alarm for the waiting marker of a call that was sent at `sentMillis`. */
 export const scheduleWaitingMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
   ensureExpiryDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
 
-/** Deletes up to `limit` expired markers, and returns the time at which the next one expires, or `Infinity`. */
+/** Deletes up to `limit` expired waiting markers, and returns the time at which the next one expires, or `Infinity`. */
 export const sweepWaitingMarkers = (tx: Attempt, keys: ServerKeys, limit: number): Effect.Effect<number> =>
   mapRead(readOldest(tx, keys, limit + 1), (markers) => {
     const expired = markers.slice(0, limit).filter(({ dueMillis }) => dueMillis <= tx.timeMillis)

@@ -1,17 +1,18 @@
 /**
- * Commit markers make transactions idempotent on stores where the result of a commit can be unknown. A _marker_ is a
- * key to which a commit writes the id of its attempt, together with its other writes.
+ * Commit markers make transactions idempotent on stores where the result of a commit can be unknown. A _commit marker_
+ * is a key to which a commit writes the id of its attempt, together with its other writes.
  *
  * It prevents this sequence: the store applies a deposit, the connection breaks before the response arrives, and the
- * retry deposits again. The retry instead finds the first attempt's id in the marker, and returns that attempt's
+ * retry deposits again. The retry instead finds the first attempt's id in the commit marker, and returns that attempt's
  * result.
  *
  * A commit whose response was lost may also still be on its way, and arrive much later. It has a read conflict on its
- * marker, so a later write or deletion of that marker makes it fail. Most of the rules below use this.
+ * commit marker, so a later write or deletion of that marker makes it fail. Most of the rules below use this.
  *
- * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
+ * Owner: each tenant layer owns a pool of commit markers. A transaction owns one marker from its first attempt until it
+ * ends.
  *
- * 1. A marker is created, with an empty value, before its first use. If it is missing later, another process has
+ * 1. A commit marker is created, with an empty value, before its first use. If it is missing later, another process has
  *    deleted it, because this one gave no sign of life for too long (it _expired_). The creation has a read conflict on
  *    the marker too, so a delayed creation cannot overwrite a marker that is in use.
  * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
@@ -51,40 +52,42 @@ import { recordStoreError } from "../storeErrors.ts"
 import { storeTimeMillis } from "../storeTime.ts"
 import { completeWrite } from "../storeWaits.ts"
 
-/** Age at which a marker is created again. This is far below the time after which a process record expires. */
+/** Age at which a commit marker is created again. This is far below the time after which a process record expires. */
 const COMMIT_MARKER_REFRESH_MILLIS = 10 * 60_000
 
-/** Number of markers that one commit deletes. */
+/** Number of commit markers that one commit deletes. */
 const MAX_DELETIONS = 1_000
 
 /** A commit marker: one key under the tenant layer's process prefix. */
 export class CommitMarker {
   readonly key: Uint8Array
-  /** The time at which the marker was created in the store, or `-Infinity` before that. */
+  /** The time at which the commit marker was created in the store, or `-Infinity` before that. */
   writtenMillis = -Infinity
-  /** The epoch in which the marker was created. The store may have lost a marker of an earlier epoch. */
+  /** The epoch in which the commit marker was created. The store may have lost a marker of an earlier epoch. */
   epoch = 0
-  /** Whether a commit had an unknown result and the marker has not been written since. */
+  /** Whether a commit had an unknown result and the commit marker has not been written since. */
   hasUnknownCommit = false
-  /** The commit of an interrupted transaction, if it writes. It owns the marker until it ends. */
+  /** The commit of an interrupted transaction, if it writes. It owns the commit marker until it ends. */
   interruptedCommit: Fiber.Fiber<unknown> | undefined
-  /** The hooks to run if the marker's transaction ends with an unknown result, from all of its attempts. */
+  /** The hooks to run if the commit marker's transaction ends with an unknown result, from all of its attempts. */
   readonly onUnknownResult: Array<() => void> = []
 
   constructor(key: Uint8Array) {
     this.key = Bytes.intern(key)
   }
 
-  /** Adds the marker's read conflict and write to an attempt, so that at most one attempt is applied. */
+  /** Adds the commit marker's read conflict and write to an attempt, so that at most one attempt is applied. */
   write(tx: Attempt): void {
     tx.addReadConflict(singleKeyRange(this.key))
     if (!tx.isIdempotent || this.hasUnknownCommit) tx.set(this.key, tx.attemptId)
     this.onUnknownResult.push(...tx.onUnknownResult)
-    // A retry reads the marker, so it belongs to the reads that are prefetched for that retry.
+    // A retry reads the commit marker, so it belongs to the reads that are prefetched for that retry.
     tx.reads.log.push(this.key)
   }
 
-  /** Returns a commit request that writes only the marker, so that no earlier attempt can be applied after it. */
+  /**
+   * Returns a commit request that writes only the commit marker, so that no earlier attempt can be applied after it.
+   */
   lateCommitBlocker(attemptId: Uint8Array): CommitRequest {
     const conflicts = [singleKeyRange(this.key)]
     const mutations = [{ op: "set" as const, key: this.key, value: attemptId }]
@@ -110,23 +113,23 @@ export class CommitMarker {
   }
 }
 
-/** The row that holds the tenant layer's last sign of life. It is written together with each new marker. */
+/** The row that holds the tenant layer's last sign of life. It is written together with each new commit marker. */
 interface ProcessRecordRow {
   readonly key: Uint8Array
   readonly encode: (timeMillis: number) => Uint8Array
   readonly onWritten: (timeMillis: number, epoch: number) => void
-  /** Whether the heartbeat of the backend layer keeps the markers from expiring. */
+  /** Whether the heartbeat of the backend layer keeps the commit markers from expiring. */
   readonly hasRoles: boolean
-  /** Whether the layer has closed, which deletes its markers. */
+  /** Whether the layer has closed, which deletes its commit markers. */
   readonly isClosed: boolean
-  /** A marker is released when no commit can write it any more. */
+  /** A commit marker is released when no commit can write it any more. */
   readonly onCommitMarkerAcquired: () => void
   readonly onCommitMarkerReleased: () => void
 }
 
 /**
- * Where markers are stored. A marker is created only after the layer's recovery, which may have to create the tenant
- * again (`recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is removed.
+ * Where commit markers are stored. A marker is created only after the layer's recovery, which may have to create the
+ * tenant again (`recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is removed.
  */
 interface CommitMarkerStore {
   readonly backend: Keyspace["backend"]
@@ -136,10 +139,14 @@ interface CommitMarkerStore {
 /** The commit markers of one tenant layer. */
 export class CommitMarkerPool {
   readonly #free: Array<CommitMarker> = []
-  /** The markers whose transactions have ended with an unknown result, and the latest fiber that deletes them. */
+  /**
+   * The commit markers whose transactions have ended with an unknown result, and the latest fiber that deletes them.
+   */
   readonly #inDoubt: Array<CommitMarker> = []
   #deletion: Fiber.Fiber<void, BackendError> | undefined
-  /** The commits that interrupted transactions have left in flight. They must end before a marker is given out. */
+  /**
+   * The commits that interrupted transactions have left in flight. They must end before a commit marker is given out.
+   */
   readonly #interruptedCommits = new Set<Fiber.Fiber<unknown>>()
   readonly #prefix: Uint8Array
   readonly #processRecord: ProcessRecordRow
@@ -151,8 +158,8 @@ export class CommitMarkerPool {
   }
 
   /**
-   * Runs `use` with a marker. Afterwards the marker returns to the pool, unless its creation failed or a commit that
-   * writes it may still reach the store.
+   * Runs `use` with a commit marker. Afterwards the marker returns to the pool, unless its creation failed or a commit
+   * that writes it may still reach the store.
    */
   withCommitMarker<A, E>(
     store: CommitMarkerStore,
@@ -207,7 +214,7 @@ export class CommitMarkerPool {
         { op: "set", key: this.#processRecord.key, value: this.#processRecord.encode(now) }
       ] as const
       const onWritten = () => this.#processRecord.onWritten(now, epoch)
-      // The read conflict rejects a delayed duplicate, which would overwrite the marker while it is in use.
+      // The read conflict rejects a delayed duplicate, which would overwrite the commit marker while it is in use.
       const created = commitWithRetries(store, clock, rows, [singleKeyRange(marker.key)], onWritten)
       return Effect.flatMap(created, () => {
         marker.writtenMillis = now
@@ -223,7 +230,10 @@ export class CommitMarkerPool {
     return new CommitMarker(key)
   }
 
-  /** Deletes the markers in doubt, so that their delayed commits conflict. All transactions that wait share one commit. */
+  /**
+   * Deletes the commit markers in doubt, so that their delayed commits conflict. All transactions that wait share one
+   * commit.
+   */
   #deleteInDoubt({ backend, recovery }: CommitMarkerStore, clock: Clock.Clock): Effect.Effect<void, BackendError> {
     const deleted = Effect.withFiber(({ context }) => {
       if (this.#inDoubt.length === 0) return Effect.void

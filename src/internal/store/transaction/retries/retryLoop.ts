@@ -9,10 +9,10 @@
  *
  * Owner: the calling fiber.
  *
- * 1. A transaction keeps its slot and its marker across its attempts, and releases them on every exit path. There is
- *    one exception, so that conflicts cannot occupy all slots. A transaction that the application has started (a
- *    _request_) and that keeps conflicting _gives way_: it leaves its slot to the waiting requests, and waits for one
- *    as a retry.
+ * 1. A transaction keeps its slot and its commit marker across its attempts, and releases them on every exit path.
+ *    There is one exception, so that conflicts cannot occupy all slots. A transaction that the application has started
+ *    (a _request_) and that keeps conflicting _gives way_: it leaves its slot to the waiting requests, and waits for
+ *    one as a retry.
  * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`). The deletion of expired data
  *    (the class `cleanup`) waits only before its first attempt, because other transactions can be queued behind a later
  *    one.
