@@ -118,7 +118,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   {
     name: "the tools do not wait for a request that can still arrive",
     file: "tools/admin/workflows/unsettled.ts",
-    text: "arrivalMillis > tx.timeMillis",
+    text: "arrivalMillis > asOfMillis",
     replacement: "false",
     violation: /is in effect after the end/
   },
