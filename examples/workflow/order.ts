@@ -24,12 +24,10 @@ export class Services extends Context.Service<Services, {
   readonly wasPerformed: (key: string) => Effect.Effect<boolean>
   /** The first version of this workflow had no check of the address. */
   readonly checkAddress?: (orderId: string) => Effect.Effect<void, Unavailable>
-  /** Lets the example kill the worker between two steps. */
-  readonly afterReserve: Effect.Effect<void>
 }>()("Services") {}
 
 export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }) {
-  const { afterReserve, checkAddress, perform, wasPerformed } = yield* Services
+  const { checkAddress, perform, wasPerformed } = yield* Services
   // If a worker is lost before it has recorded a step, the next one repeats the request, with the same key.
   const request = (action: string, key: string) => perform(`${action} for order ${orderId}`, key)
 
@@ -49,7 +47,6 @@ export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }
 
   // If the order fails or is interrupted, the compensations run in reverse order.
   yield* compensable("reserve stock", "release stock")
-  yield* afterReserve
   yield* compensable("charge the card", "refund the card")
 
   // The execution is suspended here. It needs no process until the approval arrives.

@@ -18,14 +18,14 @@ let requests = 0
 const checkAddress = (orderId: string) =>
   Effect.suspend(() => ++requests === 1 ? new Unavailable() : print(`check the address for order ${orderId}`))
 
-// The engine would suspend an execution that waits in `Effect.never`. With a pending promise, the worker keeps its lease.
+// Worker 1 hangs just before it sends the charge, and tells its parent. It keeps its lease until it is killed.
 const awaitKill = Effect.promise(() => new Promise<void>(() => process.send!("paused")))
+const hangAtCharge = (action: string, key: string) =>
+  action.startsWith("charge") ? awaitKill : service.perform(action, key)
 
 const ServicesLive = Layer.succeed(
   Services,
-  name === "worker 1"
-    ? { ...service, afterReserve: awaitKill }
-    : { ...service, afterReserve: Effect.void, checkAddress }
+  name === "worker 1" ? { ...service, perform: hangAtCharge } : { ...service, checkAddress }
 )
 
 const App = OrderWorker.pipe(Layer.provide([ServicesLive, engineLayer(filename!)]))

@@ -21,7 +21,7 @@ for (const lostStep of STEPS) {
         })
         const wasPerformed = (key: string) => Effect.sync(() => performed.has(key))
         const worker = OrderWorker.pipe(
-          Layer.provide(Layer.succeed(Services, { perform, wasPerformed, afterReserve: Effect.void })),
+          Layer.provide(Layer.succeed(Services, { perform, wasPerformed })),
           Layer.provideMerge(DgenWorkflow.layer())
         )
         const reject = Effect.gen(function*() {
@@ -49,7 +49,7 @@ itVirtual(
         )
       const wasPerformed = (key: string) => Effect.sync(() => performed.has(key))
       const worker = OrderWorker.pipe(
-        Layer.provide(Layer.succeed(Services, { perform, wasPerformed, afterReserve: Effect.void })),
+        Layer.provide(Layer.succeed(Services, { perform, wasPerformed })),
         Layer.provideMerge(DgenWorkflow.layer())
       )
       yield* Effect.provide(Effect.exit(Order.execute({ orderId: "A" })), worker)
