@@ -5,8 +5,13 @@ import { Jobs, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 /** The first attempt of a job with `hangs` never ends, so that its worker is killed while the job runs. */
 const Data = Schema.Struct({ n: Schema.Number, hangs: Schema.Boolean })
 
-/** `maxAttempts` is high because any number of leases can expire on a slow machine. */
-export const Work = Jobs.make("work", { data: Data, leaseTimeout: "500 millis", maxAttempts: 1_000 })
+/** The limits are high because any number of leases can expire on a slow machine. */
+export const Work = Jobs.make("work", {
+  data: Data,
+  leaseTimeout: "500 millis",
+  maxAttempts: 1_000,
+  maxLostRuns: 1_000
+})
 
 /** Returns the key that counts how many times job `n` was finished. */
 export const finishCountKey = (n: number) => ["finishes", n]
