@@ -8,6 +8,7 @@
  * expressions, and all occurrences up to `watermarkMillis` have been handled.
  */
 import * as Effect from "effect/Effect"
+import { formatIsoTime } from "../../base/diagnostics/formatIsoTime.ts"
 import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
 import { latestDue } from "../../base/recurrence/missed.ts"
 import { catchUpStart, isOccurrence, latestOccurrence, type RecurrenceRule } from "../../base/recurrence/occurrences.ts"
@@ -16,7 +17,6 @@ import type { JobScope } from "../definition/model.ts"
 import { tryLoad } from "../storage/load.ts"
 import { DeadRetention, readRetention } from "../storage/manifest.ts"
 import type { Row } from "../storage/scheduleRow.ts"
-import { formatTime } from "./watermark.ts"
 
 /** Returns whether a process that ran the schedule now would give a past occurrence its job. */
 const willCatchUp = (
@@ -44,7 +44,7 @@ export const findRefusal = Effect.fnUntraced(function*(
   occurrenceMillis: number
 ): Effect.fn.Return<string | undefined> {
   const now = jobScope.tx.timeMillis
-  const time = formatTime(occurrenceMillis)
+  const time = formatIsoTime(occurrenceMillis)
   const expression = `${row.expression} (${row.timeZone})`
   const recurrence = recurrenceOfIdentity(row.identity)
   if (recurrence === undefined) {
@@ -55,7 +55,7 @@ export const findRefusal = Effect.fnUntraced(function*(
       at !== undefined
     )
     return `must be an occurrence of ${expression}, not ${time}. The nearest are ${
-      nearest.map(formatTime).join(" and ")
+      nearest.map(formatIsoTime).join(" and ")
     }`
   }
   if (occurrenceMillis > now) return `must be a past occurrence, but ${time} is still to come`
@@ -106,13 +106,13 @@ export const findRisk = Effect.fnUntraced(function*(
   row: Row,
   occurrenceMillis: number
 ): Effect.fn.Return<string | undefined> {
-  const risk = `The occurrence ${formatTime(occurrenceMillis)} may have run already, because`
+  const risk = `The occurrence ${formatIsoTime(occurrenceMillis)} may have run already, because`
   if (yield* mayHaveHadJob(jobScope, row, occurrenceMillis)) {
     return `${risk} its job could have been removed, for example at the end of its retention`
   }
   for (const at of timesOfEarlierExpressions(row, occurrenceMillis)) {
     if ((yield* tryLoad(jobScope, [name, at])) === undefined) continue
-    return `${risk} an earlier expression has the job ${JSON.stringify([name, at])} for ${formatTime(at)}`
+    return `${risk} an earlier expression has the job ${JSON.stringify([name, at])} for ${formatIsoTime(at)}`
   }
   return undefined
 })

@@ -35,6 +35,7 @@ import * as Result from "effect/Result"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { formatIsoTime } from "../../base/diagnostics/formatIsoTime.ts"
 import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
@@ -70,7 +71,6 @@ import { describeLeftOut } from "./leftOut.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import {
   effectiveCatchUpWindow,
-  formatTime,
   heartbeatInterval,
   HEARTBEATS_PER_WINDOW,
   type LocalProgress,
@@ -197,7 +197,7 @@ const addJobs = Effect.fnUntraced(
         return
       }
       const label = labelOf(jobScope.model, schedule)
-      const problem = `added no job for occurrence ${millis} (${formatTime(millis)})`
+      const problem = `added no job for occurrence ${millis} (${formatIsoTime(millis)})`
       const text = `${label} ${problem} because its data could not be produced`
       const ids = { jobType: labelsOfType(jobScope.model.type).type, schedule: schedule.name }
       errors.push(logFinalFailure({ name: "SkippedOccurrence", text, ids, cause: added.failure }))

@@ -1,6 +1,7 @@
 /** Tells an operator which occurrences of a schedule got no job after a downtime, and how to run them. */
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
+import { formatIsoTime } from "../../base/diagnostics/formatIsoTime.ts"
 import { quoteArgument } from "../../base/diagnostics/sanitize.ts"
 import { parseElement, printElement } from "../../base/encoding/tuple/syntax.ts"
 import { latestOccurrence, occurrencesBetween } from "../../base/recurrence/occurrences.ts"
@@ -8,7 +9,6 @@ import { formatTenantPath } from "../../store/tenant/path.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { JobScope } from "../definition/model.ts"
 import type { CronSchedule } from "./options.ts"
-import { formatTime } from "./watermark.ts"
 
 /** Counting searches the calendar for each occurrence, within a transaction. */
 const MAX_COUNTED = 1_000
@@ -35,7 +35,7 @@ export const describeLeftOut = (
   if (upToMillis <= afterMillis) return undefined
   const occurrences = occurrencesBetween(recurrence, afterMillis, upToMillis, MAX_COUNTED + 1)
   if (occurrences.length === 0) return undefined
-  const [first, last] = [formatTime(occurrences[0]!), formatTime(latestOccurrence(recurrence, upToMillis)!)]
+  const [first, last] = [formatIsoTime(occurrences[0]!), formatIsoTime(latestOccurrence(recurrence, upToMillis)!)]
   const count = occurrences.length > MAX_COUNTED ? `more than ${MAX_COUNTED}` : occurrences.length
   const which = count === 1
     ? `1 missed occurrence, at ${first}`

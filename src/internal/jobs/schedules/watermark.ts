@@ -25,7 +25,7 @@
  *    has stayed unhandled beyond a grace period, and is _retired_ if another expression writes the row after that. A
  *    retired expression that returns logs which occurrences it skips.
  */
-import * as DateTime from "effect/DateTime"
+import { formatIsoTime } from "../../base/diagnostics/formatIsoTime.ts"
 import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
 import { exceedsClockSkew, MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
 import type { Row } from "../storage/scheduleRow.ts"
@@ -68,8 +68,6 @@ export const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number
     Math.min(MAX_HEARTBEAT_INTERVAL_MILLIS, catchUpWindowMillis / HEARTBEATS_PER_WINDOW)
   )
 
-export const formatTime = (millis: number): string => DateTime.formatIso(DateTime.makeUnsafe(millis))
-
 /** `stored` is `undefined` if the schedule has no row, and its `value` is `undefined` if the row is damaged. */
 export const resolveStart = (
   schedule: CronSchedule,
@@ -89,8 +87,8 @@ export const resolveStart = (
   if (row.isPaused) return { from: now }
   const furthest = Math.max(row.watermarkMillis, row.nextMillis ?? -Infinity)
   if (exceedsClockSkew(schedule.recurrence, furthest, now)) {
-    const problem = `its stored next occurrence ${formatTime(furthest)} is too far ahead of the current time ${
-      formatTime(now)
+    const problem = `its stored next occurrence ${formatIsoTime(furthest)} is too far ahead of the current time ${
+      formatIsoTime(now)
     }`
     return { from: processWatermark, warning: `was restarted because a clock was wrong: ${problem}` }
   }
@@ -119,7 +117,7 @@ export const effectiveCatchUpWindow = (
 const restartAfterGap = (row: Row, handledMillis: number, now: number): Start => ({
   from: now,
   handledMillis,
-  warning: `was restarted because no process has run it since ${formatTime(row.heartbeatMillis)}`
+  warning: `was restarted because no process has run it since ${formatIsoTime(row.heartbeatMillis)}`
 })
 
 /** Like `resolveStart`, for a row that was written for another expression. */

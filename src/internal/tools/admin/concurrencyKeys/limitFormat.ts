@@ -2,10 +2,11 @@
  * Converts between text and the limits that `setLimits` stores for a job type or a concurrency key. The CLI, the
  * dashboard and the audit trail thus share one notation, such as `100/minute` for a rate.
  */
-import * as DateTime from "effect/DateTime"
+import type * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
+import { formatIsoTime } from "../../../base/diagnostics/formatIsoTime.ts"
 import * as Options from "../../../base/options/options.ts"
-import { RATE, type Rate, type RateLimit, toDateTime } from "../../../jobs/definition/model.ts"
+import { RATE, type Rate, type RateLimit } from "../../../jobs/definition/model.ts"
 import { clearable, type StoredLimits } from "../../../jobs/storage/limits.ts"
 import { formatTime } from "../display/format.ts"
 import * as Input from "../operation/input.ts"
@@ -73,6 +74,6 @@ export const LIMIT_OPTIONS = {
       "Start nothing of the key before a future time, such as 2030-01-31T10:00:00+01:00, or in UTC without an offset",
       (text) => text
     ),
-    toText: (millis: number) => DateTime.formatIso(toDateTime(millis))
+    toText: formatIsoTime
   }
 }

@@ -6,6 +6,7 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
+import { formatIsoTime } from "../../../base/diagnostics/formatIsoTime.ts"
 import type { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
@@ -13,7 +14,6 @@ import type { Page } from "../../../base/encoding/page.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { JobTypeModel } from "../../../jobs/definition/model.ts"
 import * as ScheduleAdmin from "../../../jobs/schedules/admin.ts"
-import { formatTime } from "../../../jobs/schedules/watermark.ts"
 import { Schedules } from "../../../jobs/storage/scheduleRow.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
 import { canReadAhead } from "../../../store/table/readAhead.ts"
@@ -105,7 +105,7 @@ const SCHEDULE = [["type", jobType], ["name", Input.text("Name of the schedule")
 /** An `at` of `undefined` is refused, because it would request an extra run with a new idempotency key. */
 const occurrence = Input.filter({
   ...Input.time("The past occurrence to run, such as 2030-01-31T02:30:00+01:00"),
-  toText: formatTime
+  toText: formatIsoTime
 })
 
 /** The fields of a mutation of one schedule. */
@@ -191,6 +191,6 @@ export const scheduleOperations = {
     warn: ({ name, type, ...options }) =>
       withExistingType(type, (model) => ScheduleAdmin.warnOfRun(options)(model, name)),
     report: (_, { at, ...schedule }) =>
-      `Requested a run of the ${formatSchedule(schedule)}${at === undefined ? "" : ` for ${formatTime(at)}`}.`
+      `Requested a run of the ${formatSchedule(schedule)}${at === undefined ? "" : ` for ${formatIsoTime(at)}`}.`
   })
 }

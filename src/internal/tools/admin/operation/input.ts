@@ -2,12 +2,13 @@
  * The inputs of admin operations. A field validates a value, and says how the CLI and the dashboard write that value
  * as text. Unknown options are rejected, because an ignored option might have been meant to narrow a deletion.
  */
-import * as DateTime from "effect/DateTime"
+import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../../Tuple.ts"
+import { formatIsoTime } from "../../../base/diagnostics/formatIsoTime.ts"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../../../base/options/filterOptions.ts"
 import * as Options from "../../../base/options/options.ts"
@@ -137,7 +138,7 @@ export const time = (description: string) =>
 /** Confines a mutation to the objects that an operator has seen. */
 export const asOf: Field<number | undefined, DateTime.DateTime.Input> = filter({
   ...time("Only what was already in its state at this time, such as 2030-01-31T02:30:00+01:00"),
-  toText: (millis: number) => DateTime.formatIso(DateTime.makeUnsafe(millis))
+  toText: formatIsoTime
 })
 
 /** A number of objects that a mutation must not exceed. */
