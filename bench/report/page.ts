@@ -54,18 +54,30 @@ const listRounds = (names: ReadonlyArray<string>, load: typeof loadResults): str
   return [...groups].map(([rounds, members]) => `- ${rounds}: ${members.join(", ")}`).join("\n")
 }
 
-/** The README's summary: the first case of each main benchmark, beside every rival. */
+const HEADLINES = {
+  carts: "Calls that each add an item to one of 10,000 shopping carts",
+  jobs: "Empty jobs, added and run one by one",
+  workflows: "Workflows of three empty steps"
+}
+
+/** The README's summary: the first case of each main benchmark, with the fastest rival first. */
 const listHeadlines = (load: typeof loadResults): string => {
-  const lines = [["carts", "calls"], ["jobs", "jobs"], ["workflows", "workflows"]].map(([name, unit]) => {
-    const result = load(name!).cases[0]!
-    const rate = formatNumber(median(result.rows.filter(isOurs).flatMap(ratesOf)))
-    const ratios = compare(result).map(({ ratio, rival }, index) =>
-      `${formatRatio(ratio)} ${index === 0 ? "the rate" : "that"} of ${rival.replace(/, (.*)/, " ($1)")}`
+  const lines = Object.entries(HEADLINES).map(([name, title]) => {
+    const { rows } = load(name).cases[0]!
+    const rates = rows.map((row) => ({ row, rate: median(ratesOf(row)) })).sort((a, b) => b.rate - a.rate)
+    const ours = formatNumber(rates.find(({ row }) => isOurs(row))!.rate)
+    const rivals = rates.filter(({ row }) => !isOurs(row)).map(({ rate, row }) =>
+      `${row.contender.replace(/, (.*)/, " ($1)")}: ${formatNumber(rate)}`
     )
-    return `- **${result.title}:** ${rate} ${unit} a second. That is ${ratios.join(", ")}.`
+    return `| ${title} | ${ours} | ${rivals.join("; ")} |`
   })
-  const cores = parseInt(load("carts").machine)
-  return [`On PostgreSQL, which shares ${cores} cores with the application:`, "", ...lines].join("\n")
+  return [
+    `These are rates per second on PostgreSQL, which shares ${parseInt(load("carts").machine)} cores with the application.`,
+    "",
+    "| Load | effect-dgen | Alternatives |",
+    "| --- | ---: | --- |",
+    ...lines
+  ].join("\n")
 }
 
 const listSlowerReads = (results: Results<WidthRound>): Array<string> => {
