@@ -72,7 +72,9 @@ const listHeadlines = (load: typeof loadResults): string => {
     return `| ${title} | ${ours} | ${rivals.join("; ")} |`
   })
   return [
-    `These are rates per second on PostgreSQL, which shares ${parseInt(load("carts").machine)} cores with the application.`,
+    `These are rates per second on PostgreSQL, which shares ${
+      parseInt(load("carts").machine)
+    } cores with the application.`,
     "",
     "| Load | effect-dgen | Alternatives |",
     "| --- | ---: | --- |",
