@@ -30,7 +30,7 @@ import { subscribeToKey } from "../../store/watches/keyWatcher.ts"
 import { type Watch, watchKey } from "../../store/watches/watch.ts"
 import { POLL_INTERVAL_MILLIS } from "../../store/watches/watchLoop.ts"
 import { decodeStored } from "../activities/activities.ts"
-import { queueingOf } from "../definition/limitsAndOptions.ts"
+import { type Queueing, queueingOf } from "../definition/limitsAndOptions.ts"
 import { placeOf } from "../run/calls.ts"
 import { noteAwaited, protect } from "../run/children.ts"
 import { CurrentFinalizer } from "../run/finalizers.ts"
@@ -43,7 +43,7 @@ import { chooseSalt, describeStart } from "../start/salt.ts"
 import * as Exits from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
 import { type Address, isFinished, keyOf, readEntry, readState, type State } from "../storage/layout.ts"
-import { encodePayload } from "../storage/payloads.ts"
+import { encodePayload, type StoredPayload } from "../storage/payloads.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { invalidId, isExecutionId } from "./deferredTokens.ts"
 import {
@@ -173,49 +173,68 @@ const awaitStarted = (engine: Engine, address: Address, started: Started, isDone
   return eager === undefined ? read() : Effect.flatMap(eager.ended.await, read)
 }
 
-/** A start whose payload is already encoded. `run` starts the execution unless it exists. */
+/** A start whose payload is already encoded. */
 interface Start {
-  readonly run: (tx: Attempt, salt: string, parent?: Address) => Effect.Effect<Started>
-  /** Compares the payload with the stored one. Returns the problem if the caller must stop, and otherwise logs it. */
-  readonly check: (tx: Attempt) => Effect.Effect<string | undefined>
-  readonly payload: { readonly value: unknown }
+  readonly engine: Engine
+  readonly workflow: Workflow.Any
+  readonly address: Address
+  readonly payload: Omit<StoredPayload, "salt">
+  readonly queueing: Queueing
   readonly creation: Creation
+  /** The caller's context. */
+  readonly context: Context.Context<never>
+  /** Whether the caller is a workflow's function that can be stopped. */
+  readonly mayStop: () => boolean
 }
 
 const prepareStart = Effect.fnUntraced(function*(
-  { registered, tenant }: Engine,
+  engine: Engine,
   workflow: Workflow.Any,
   address: Address,
   payload: unknown,
   mayStop: () => boolean
-) {
-  const encoded = yield* encodePayload(tenant, workflow, address, payload)
+): Effect.fn.Return<Start> {
+  const encoded = yield* encodePayload(engine.tenant, workflow, address, payload)
   const queueing = queueingOf(workflow, payload)
   const context = yield* Effect.context<never>()
-  const trace = currentTraceContext(context)
-  const check: Start["check"] = Effect.fnUntraced(function*(tx) {
-    // The transaction of a child runs in its parent's driver, which lacks the services that the function has provided.
-    const services = Context.get(context, CurrentFrame)?.run.services.leave(context)
-    const fields = yield* readOtherFields(tx, workflow, address, encoded.value, services)
-    if (fields.length > 0 && mayStop()) return describeOtherPayload(address, fields)
-    yield* warnOfOtherFields(tx, address, fields)
-    return undefined
-  })
-  const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, parent) {
-    // Tools must know which fields to hide. A process with a worker has stored that when the worker started.
-    if (!registered.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
-    const local = registered.get(address.workflow)
-    const stored = { ...encoded, salt, ...parent && { owner: Layout.toOwner(parent) } }
-    const eager = local && (yield* local.start(tx, address, stored, trace, queueing))
-    if (eager !== undefined) return { state: eager.rows.state, eager }
-    // This also covers a caller that waits for an existing execution, because every wait begins with a start.
-    expectWorker(tx.keyspace, Executions.jobTypeOf(address.workflow))
-    const { started, state } = yield* Executions.start(tx, address, stored, trace, queueing)
-    const refusal = started ? undefined : yield* check(tx)
-    if (refusal !== undefined) return { state, refusal }
-    return isSettled(state) && parent === undefined ? yield* readStatus(tx, address) : { state }
-  })
-  return { run, check, payload: encoded, creation: describeStart(workflow, address, payload, encoded.value) }
+  const creation = describeStart(workflow, address, payload, encoded.value)
+  return { engine, workflow, address, payload: encoded, queueing, creation, context, mayStop }
+})
+
+/** Compares the payload with the stored one. Returns the problem if the caller must stop, and otherwise logs it. */
+const checkPayload = Effect.fnUntraced(function*(
+  tx: Attempt,
+  { address, context, mayStop, payload, workflow }: Start
+): Effect.fn.Return<string | undefined> {
+  // The transaction of a child runs in its parent's driver, which lacks the services that the function has provided.
+  const services = Context.get(context, CurrentFrame)?.run.services.leave(context)
+  const fields = yield* readOtherFields(tx, workflow, address, payload.value, services)
+  if (fields.length > 0 && mayStop()) return describeOtherPayload(address, fields)
+  yield* warnOfOtherFields(tx, address, fields)
+  return undefined
+})
+
+/** Starts the execution unless it exists. */
+const runStart = Effect.fnUntraced(function*(
+  tx: Attempt,
+  start: Start,
+  salt: string,
+  parent?: Address
+): Effect.fn.Return<Started> {
+  const { address, queueing } = start
+  const local = start.engine.registered.get(address.workflow)
+  // Tools must know which fields to hide. A process with a worker has stored that when the worker started.
+  if (local === undefined) yield* Executions.declareWorkflowSecrets(tx, start.workflow)
+  const trace = currentTraceContext(start.context)
+  const stored = { ...start.payload, salt, ...parent && { owner: Layout.toOwner(parent) } }
+  const eager = local && (yield* local.start(tx, address, stored, trace, queueing))
+  if (eager !== undefined) return { state: eager.rows.state, eager }
+  // This also covers a caller that waits for an existing execution, because every wait begins with a start.
+  expectWorker(tx.keyspace, Executions.jobTypeOf(address.workflow))
+  const { started, state } = yield* Executions.start(tx, address, stored, trace, queueing)
+  const refusal = started ? undefined : yield* checkPayload(tx, start)
+  if (refusal !== undefined) return { state, refusal }
+  return isSettled(state) && parent === undefined ? yield* readStatus(tx, address) : { state }
 })
 
 /**
@@ -237,9 +256,9 @@ const startChild = (frame: Frame, child: Address, start: Start, isStartedByFinal
       // its child.
       const needsCheck = isStartedByFinalizer || !history.isGuarded ||
         loop.marks.noted.has(Layout.toEventKey(["value", `${name}#0`]))
-      return needsCheck ? start.check(tx) : Effect.undefined
+      return needsCheck ? checkPayload(tx, start) : Effect.undefined
     }
-    return Effect.flatMap(start.run(tx, salt, parent), ({ refusal, state }) => {
+    return Effect.flatMap(runStart(tx, start, salt, parent), ({ refusal, state }) => {
       const entry = Executions.linkChild(tx, parent, child)
       // The end of the parent must not interrupt a child that cleans up after it.
       if (isStartedByFinalizer) protect(tx, child)
@@ -292,7 +311,7 @@ const executeRoot = Effect.fnUntraced(function*(
   const begin = (tx: Attempt): Effect.Effect<Started> => {
     if (executeCall.epoch === tx.epoch) return readStatus(tx, address)
     return Effect.map(
-      start.run(tx, salt),
+      runStart(tx, start, salt),
       (started) => isDone && started.refusal === undefined ? watchStarted(tx, address, started) : started
     )
   }

@@ -108,7 +108,8 @@ export class EagerStarter {
     if (exists) return undefined
     const ended = Latch.makeUnsafe(false)
     const row = Executions.newJobRow(tx, trace, queueing)
-    const job = yield* startEagerly(jobWorker, jobScope, address.id, row, () => ended.openUnsafe())
+    // An arrow function would share this scope, and so keep `tx` in memory for as long as anything refers to the job.
+    const job = yield* startEagerly(jobWorker, jobScope, address.id, row, ended.openUnsafe.bind(ended))
     if (job === undefined) return undefined
     // The function begins at once, so replays take its start time from `startedAt`, and no event is stored for it.
     const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
