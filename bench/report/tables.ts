@@ -102,11 +102,10 @@ const everydayTable = ({ cases }: Results<EverydayRound>): string => {
 
 const lockTable = ({ cases }: Results<LockRound>): string =>
   table(
-    ["Load", "Calls per second", "Share of the time with the lock taken, %", "Lock held per call, µs"],
+    ["Load", "Share of the time with the lock taken, %", "Lock held per call, µs"],
     cases.flatMap(({ rows, title }) =>
       rows.map((row) => [
         withProblems(title, row),
-        spread(ratesOf(row)),
         spread(row.rounds.map(({ heldShare }) => 100 * heldShare)),
         spread(row.rounds.map(({ heldShare, rate }) => 1e6 * heldShare / rate))
       ])

@@ -3,7 +3,7 @@ import { spawnSync } from "node:child_process"
 import { FAST_PATHS } from "../../bench/fastPaths/benchmark.ts"
 import { applyPatch } from "../../bench/fastPaths/patch.ts"
 import { compare } from "../../bench/report/comparison.ts"
-import { loadResults, PAGES, renderFiles } from "../../bench/report/page.ts"
+import { describeRun, loadResults, PAGES, renderFiles } from "../../bench/report/page.ts"
 import { TABLES } from "../../bench/report/tables.ts"
 import { RULES } from "../../bench/rules/benchmark.ts"
 import { parseRun } from "../../bench/support/commandLine.ts"
@@ -19,6 +19,14 @@ it("every published benchmark has stored results, and one table", () => {
   const pages = PAGES.map(read).join("\n")
   assert.notInclude(pages, "No results are stored")
   for (const name of Object.keys(TABLES)) assert.lengthOf(pages.split(`<!-- generated: ${name} -->`), 2, name)
+})
+
+it("all published results come from one unmodified commit and one machine", () => {
+  const { commit } = loadResults("scale")
+  assert.match(commit, /^[0-9a-f]+$/)
+  const expected = describeRun({ ...loadResults("carts"), commit })
+  const others = Object.keys(TABLES).filter((name) => describeRun(loadResults(name)) !== expected)
+  assert.deepStrictEqual(others, [], `These differ from "${expected}". Run npm run bench -- all --publish`)
 })
 
 it("--help describes every benchmark of the page, and starts none", () => {
