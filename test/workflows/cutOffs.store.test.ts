@@ -46,6 +46,17 @@ const late = (effect: Body) => Effect.timeoutOrElse(effect, { duration: 300, orE
 const lateAfter = (log: Log, effect: Body) =>
   Effect.raceFirst(effect, Effect.andThen(step(log, "limit", after(log, "confirm")), Effect.fail("late")))
 
+/**
+ * A trip fails, and a detached fork gets the hotel's answer only once the car's compensation has begun. Effect then runs
+ * `cancel` at once, in that fork. The car's compensation ends after the answer and `linger`.
+ */
+const lateBooking = (log: Log, cancel: Effect.Effect<void>, linger: Effect.Effect<unknown>): Body => {
+  const booking = Flow.withCompensation(step(log, "hotel", after(log, "return car")), () => cancel)
+  const returnCar = step(log, "return car", Effect.andThen(linger, Effect.sleep(300)))
+  const car = Flow.withCompensation(step(log, "car"), () => Effect.asVoid(Effect.orDie(returnCar)))
+  return inOrder(Effect.as(Effect.forkDetach(booking), ""), car, flight(log))
+}
+
 const hangsOnce = () => atFirst<void, never, never>(Effect.never, Effect.void)
 
 const cutOff = Effect.map(listUnsettled, (rows) => rows.flatMap((row) => row.cutOff.map(({ name }) => name)))
@@ -88,6 +99,18 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
     "a detached fork still runs it at the end": [
       ["hotel"],
       (log) => Effect.andThen(Effect.forkDetach(guarded(log, hotel(log))), flight(log))
+    ],
+    "it succeeds in a detached fork during the compensations, and its own compensation has not ended": [
+      ["hotel"],
+      (log) => lateBooking(log, Effect.asVoid(Effect.orDie(step(log, "cancel", Effect.never))), Effect.void)
+    ],
+    "it succeeds in a detached fork during the compensations, and its own compensation dies": [
+      ["hotel"],
+      (log) => lateBooking(log, Effect.die("no cancellation"), Effect.void)
+    ],
+    "it succeeds in a detached fork during the compensations, and is compensated": [
+      [],
+      (log) => lateBooking(log, Effect.asVoid(Effect.orDie(step(log, "cancel"))), after(log, "cancel"))
     ],
     "an activity runs it": [
       ["hotel"],

@@ -77,17 +77,17 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(log, ["waiting", "resuming", "continued"])
   })
 
-  it("a fiber shows the functions with which it will continue, and a listener runs before such a function", () => {
+  it("a fiber shows the functions with which it will continue, and the effect of such a function can be wrapped", () => {
     const log: Array<string> = []
     const [inner, outer] = ["inner", "outer"].map((name) => () => Effect.sync(() => log.push(name)))
     const observe = Effect.withFiber((fiber) => {
       const continuations = Internals.continuationsOf(fiber)
       assert.deepStrictEqual(continuations.map(({ payload }) => payload), [outer!, inner!])
-      Internals.onContinue(continuations[0]!, () => log.push("listener"))
+      Internals.wrapContinuation(continuations[0]!, Effect.tap(() => Effect.sync(() => log.push("wrapper"))))
       return Effect.void
     })
     Effect.runSync(Effect.tap(Effect.tap(observe, inner!), outer!))
-    assert.deepStrictEqual(log, ["inner", "listener", "outer"])
+    assert.deepStrictEqual(log, ["inner", "outer", "wrapper"])
   })
 
   it("a listener sees the failure that skips a continuation, and does not change it", () => {

@@ -91,7 +91,7 @@ const showsContinuations = (): boolean => {
   const seen: Array<string> = []
   const observe = Effect.withFiber((fiber) => {
     for (const next of Internals.continuationsOf(fiber)) {
-      Internals.onContinue(next, () => seen.push("listener"))
+      Internals.wrapContinuation(next, (effect) => Effect.andThen(Effect.sync(() => seen.push("listener")), effect))
       Internals.onSkip(next, () => seen.push("skipped"))
     }
     return Effect.void

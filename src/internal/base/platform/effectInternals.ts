@@ -75,13 +75,13 @@ export const continuationsOf = (fiber: Fiber.Fiber<unknown, unknown>): ReadonlyA
     typeof payload === "function"
   )
 
-/** Calls `listener` when the fiber reaches a continuation. The effect that has created it must run only once. */
-export const onContinue = (continuation: Continuation, listener: () => void): void => {
+/** Passes the effect that a continuation returns through `wrap`. The effect that has created it must run only once. */
+export const wrapContinuation = (
+  continuation: Continuation,
+  wrap: (next: Effect.Effect<unknown>) => Effect.Effect<unknown>
+): void => {
   const { payload } = continuation
-  continuation.payload = (value) => {
-    listener()
-    return payload(value)
-  }
+  continuation.payload = (value) => wrap(payload(value) as Effect.Effect<unknown>)
 }
 
 /** Calls `listener` when a failure skips a continuation that handles none. The failure then goes on unchanged. */

@@ -14,6 +14,8 @@
  *    compensation. An operator's retry keeps that entry, because the function may not reach the work again.
  * 2. Storing the start of an activity would cost a commit. So an activity that a replay reaches may have started in an
  *    earlier run, unless the run that has cancelled it has stored that it had not.
+ * 3. A region stays open until its registration has succeeded. A detached fork can reach it after the compensations have
+ *    begun. Effect then runs the compensation at once, in that fork, and the execution does not wait for it.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -25,8 +27,8 @@ import {
   type Continuation,
   continuationsOf,
   hasInterruption,
-  onContinue,
-  onSkip
+  onSkip,
+  wrapContinuation
 } from "../../base/platform/effectInternals.ts"
 import { fitToKey } from "../definition/fitToKey.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
@@ -207,10 +209,11 @@ export class CutOffs {
     const region: Region = { done: new Map() }
     this.#openRegions.add(region)
     this.#regions.set(continuation, region)
-    onContinue(continuation, () => {
+    const close = Effect.sync(() => {
       this.#openRegions.delete(region)
       for (const work of region.done.keys()) this.#register(work.describe(), fiber)
     })
+    wrapContinuation(continuation, (registration) => Effect.tap(registration, close))
     onSkip(continuation, (cause) => {
       this.#openRegions.delete(region)
       if (loop.isDropped) return
