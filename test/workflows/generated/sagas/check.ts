@@ -49,11 +49,16 @@ const rulesOfNode = ({ root }: Saga, end: End, name: string, observation: Observ
     }
   }
   if (isBooking) {
+    // The execution does not await a compensation in a detached fork, so only an answer shows that it has worked.
+    const isDetached = nodesOf(root).some((node) =>
+      node.kind === "forkDetach" && nodesOf(node.parts[0]!).some((inner) => inner.name === name)
+    )
+    const isCompensated = callsOf(history, "undo").some(({ end }) => !isDetached || end === "answered")
     return {
       ...always,
       "is in effect after the end": applied > undone,
       "was undone, but has not taken effect": undone > applied,
-      "was listed although its compensation has run": isListed && has(history, "undo")
+      "was listed although its compensation has run": isListed && isCompensated
     }
   }
   const lookup = callsOf(history, "find").findLast(({ end }) => end === "answered")
