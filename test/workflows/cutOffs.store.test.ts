@@ -50,7 +50,11 @@ const lateAfter = (log: Log, effect: Body) =>
  * A trip fails, and a detached fork gets the hotel's answer only once the car's compensation has begun. Effect then runs
  * `cancel` at once, in that fork. The car's compensation ends after the answer and `linger`.
  */
-const lateBooking = (log: Log, cancel: Effect.Effect<void>, linger: Effect.Effect<unknown>): Body => {
+const lateBooking = (
+  log: Log,
+  cancel: Effect.Effect<void, never, Effect.Services<Body>>,
+  linger: Effect.Effect<unknown>
+): Body => {
   const booking = Flow.withCompensation(step(log, "hotel", after(log, "return car")), () => cancel)
   const returnCar = step(log, "return car", Effect.andThen(linger, Effect.sleep(300)))
   const car = Flow.withCompensation(step(log, "car"), () => Effect.asVoid(Effect.orDie(returnCar)))
