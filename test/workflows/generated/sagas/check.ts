@@ -21,6 +21,11 @@ export interface Observation extends Pick<Desk, "journal" | "provider" | "worker
   readonly problems: ReadonlyArray<string>
 }
 
+const isInDetachedFork = (root: Saga["root"], name: string | undefined): boolean =>
+  nodesOf(root).some((node) =>
+    node.kind === "forkDetach" && nodesOf(node.parts[0]!).some((inner) => inner.name === name)
+  )
+
 const rulesOfNode = ({ root }: Saga, end: End, name: string, observation: Observation): Rules => {
   const { counters, journal, logs, provider } = observation
   const { execution, id, names, status } = end
@@ -50,9 +55,7 @@ const rulesOfNode = ({ root }: Saga, end: End, name: string, observation: Observ
   }
   if (isBooking) {
     // The execution does not await a compensation in a detached fork, so only an answer shows that it has worked.
-    const isDetached = nodesOf(root).some((node) =>
-      node.kind === "forkDetach" && nodesOf(node.parts[0]!).some((inner) => inner.name === name)
-    )
+    const isDetached = isInDetachedFork(root, name)
     const isCompensated = callsOf(history, "undo").some(({ end }) => !isDetached || end === "answered")
     return {
       ...always,
@@ -89,9 +92,7 @@ const findInEnd = (saga: Saga, end: End, observation: Observation): Array<string
 
 /** No interrupt reaches a detached fork, so it can start a child, whose requests are its own. */
 const isInDetachedChild = ({ root }: Saga, execution: string): boolean =>
-  nodesOf(root).some((node) =>
-    node.kind === "forkDetach" && nodesOf(node.parts[0]!).some(({ name }) => execution.split("/")[1] === name)
-  )
+  isInDetachedFork(root, execution.split("/")[1])
 
 export const findViolations = (saga: Saga, observation: Observation): Array<string> => {
   const { journal, provider: { ledger, undos }, workers } = observation
