@@ -1,6 +1,8 @@
 /** Tests the line of the calls to one server alone, because a burst of this size would be slow with real calls. */
 import { assert } from "@effect/vitest"
+import { Schema } from "effect"
 import { PermitPool } from "../../../../src/internal/base/scheduling/permitPool.ts"
+import { compileDefinition } from "../../../../src/internal/server/definition/compile.ts"
 import { Applicant } from "../../../../src/internal/server/extensions/admission/applicant.ts"
 import { CALL_POLICY, HostLoad } from "../../../../src/internal/server/extensions/admission/hostLoad.ts"
 import { type LineGroup, ServerLine } from "../../../../src/internal/server/extensions/admission/serverLine.ts"
@@ -14,6 +16,7 @@ race("a long line of calls that end as soon as they are admitted does not overfl
   const group: LineGroup = {
     process: { pool: new PermitPool(CALL_POLICY, now), now, store: undefined },
     tenant,
+    definition: compileDefinition("Shop", { state: Schema.Int, messages: {} }),
     lines: new Map(),
     queuedLines: new Set(),
     waitingCount: 0,

@@ -126,6 +126,28 @@ for (const shape of ["1x", "1+1"] as const) {
   })
 }
 
+// The host locks 1,000 servers. The calls that would lock further servers wait for its `maxLocked`.
+for (const servers of [1_000, 1_500]) {
+  for (const locker of ["this", "another"] as const) {
+    test(
+      `a call amid calls to ${servers} servers that ${locker} process locks is answered`,
+      gateIf(servers === 1_500 && locker === "this"),
+      function*(fleet) {
+        fleet.store.keysPerSecond = 50_000
+        yield* fleet.start("1+1")
+        const callAll = (tag: "Lock" | "Defer") => burst(servers, (id) => call(id, tag, { timeout: "30 seconds" }))
+        const { context } = yield* fleet.spawn(Layer.empty)
+        yield* Effect.forkChild(locker === "this" ? fleet.run(callAll("Lock")) : runIn(context, callAll("Lock")))
+        yield* Effect.sleep("1 second")
+        yield* Effect.forkChild(fleet.run(callAll("Defer")))
+        // A stalled process sends its newest call beyond the limit, so the checked call must not be the newest.
+        yield* Effect.forkChild(Effect.delay(fleet.run(callAll("Defer")), 2))
+        yield* Effect.delay(fleet.addTo(client(0), { timeout: "3 seconds" }), 1)
+      }
+    )
+  }
+}
+
 test("the calls to a dead host keep no call to another host out", "nightly", function*(fleet) {
   fleet.store.keysPerSecond = 50_000
   yield* fleet.start("1+2")

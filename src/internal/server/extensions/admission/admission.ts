@@ -70,6 +70,7 @@ const TIMER_RESOLUTION_FRACTION = 0.004
 class Admission implements LineGroup {
   readonly process: ProcessLoad
   readonly tenant: TenantRuntime
+  readonly definition: Definition
   /** The waiting and the unanswered calls of each server, by the server's key prefix. */
   readonly lines = new Map<string, ServerLine>()
   readonly queuedLines = new Set<ServerLine>()
@@ -83,10 +84,11 @@ class Admission implements LineGroup {
   readonly #lockingHost: HostLoad
   #lastRejection: Overloaded | undefined
 
-  constructor(process: ProcessLoad, tenant: TenantRuntime) {
+  constructor(process: ProcessLoad, tenant: TenantRuntime, definition: Definition) {
     this.process = process
     this.patience = new Patience(process.now)
     this.tenant = tenant
+    this.definition = definition
     this.#host = new HostLoad(process.now)
     this.#lockingHost = new HostLoad(process.now)
   }
@@ -158,7 +160,9 @@ const makeRegistry = () =>
       const now = scheduler?.now ?? (() => clock.currentTimeMillisUnsafe())
       const store = scheduler && getStoreLoad(scheduler, backend)
       const process: ProcessLoad = { pool: new PermitPool(CALL_POLICY, now), now, store }
-      return memoize((tenant: TenantRuntime) => memoize((_definition: Definition) => new Admission(process, tenant)))
+      return memoize((tenant: TenantRuntime) =>
+        memoize((definition: Definition) => new Admission(process, tenant, definition))
+      )
     })
   )
 

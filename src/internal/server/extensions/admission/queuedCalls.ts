@@ -13,17 +13,21 @@
  *
  * 1. A call that has left its queue counts against no limit.
  * 2. A call that is stuck in its queue, behind a lock or a message that has failed, counts only against the limit of
- *    its server.
+ *    its server. So does an ordinary call behind a message that may lock, which can wait long for the host's `maxLocked`.
  * 3. A review reads a few servers, and more only while that finds such calls. Its cost therefore does not depend on the
  *    number of calls that an overloaded process rejects.
+ * 4. A review reads only servers whose tickets may keep a call waiting. Other servers have nothing to release, so by (3)
+ *    they would keep the review slow although many calls are stuck.
  */
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { SHARED_CLASSES } from "../../../base/scheduling/workClass.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
-import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import type { Definition } from "../../definition/model.ts"
 import * as Header from "../../storage/header.ts"
 import type { LineGroup, ServerLine } from "./serverLine.ts"
 
@@ -47,7 +51,7 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
     releaseWithoutReading(group)
     const lines = takeSample(group, sampleSize)
     if (lines.length > 0) {
-      const releasingCount = yield* releaseFromStoredQueues(group.tenant, lines)
+      const releasingCount = yield* releaseFromStoredQueues(group, lines)
       const mostHadCallsToRelease = releasingCount > lines.length / 2
       // If the hosts have answered nothing for a while, let a trial call through, to learn whether they are really
       // busy.
@@ -92,7 +96,7 @@ const takeSample = ({ process, queuedLines }: LineGroup, size: number): Readonly
   const lines: Array<ServerLine> = []
   for (const line of queuedLines) {
     if (lines.length === size) break
-    const mayBlockOthers = line.hasWaiters || line.queued.values.some((ticket) => ticket.countsForHost)
+    const mayBlockOthers = line.queued.values.some((ticket) => ticket.countsForHost || line.hasWaitersBehind(ticket))
     if (mayBlockOthers && line.queued.first!.queued!.millis <= latestMillis) lines.push(line)
   }
   for (const line of lines) {
@@ -102,12 +106,18 @@ const takeSample = ({ process, queuedLines }: LineGroup, size: number): Readonly
   return lines
 }
 
-const readServer = (tx: Attempt, { keys }: ServerLine) =>
+const mayLock = (definition: Definition, item: Queue.Item): boolean => {
+  const envelope = Envelopes.decode(item.message)
+  return Result.isSuccess(envelope) && definition.messages.get(envelope.success.tag)?.locks === true
+}
+
+const readServer = (tx: Attempt, definition: Definition, { keys }: ServerLine) =>
   Effect.map(
     allReads([Queue.length(tx, keys), tx.get(keys.header, "snapshot"), Queue.peek(tx, keys, 1)]),
     ([length, header, [head]]) => ({
       length,
-      isStuck: Header.tryDecode(header)?.lock !== undefined || (head?.attempts ?? 0) > 0
+      isStuck: Header.tryDecode(header)?.lock !== undefined || (head?.attempts ?? 0) > 0,
+      isLockNext: head !== undefined && mayLock(definition, head)
     })
   )
 
@@ -115,22 +125,25 @@ const readServer = (tx: Attempt, { keys }: ServerLine) =>
  * Reads the servers' queues, releases tickets by (1) and (2), and returns the number of servers that had any to
  * release.
  */
-const releaseFromStoredQueues = Effect.fnUntraced(function*(tenant: TenantRuntime, lines: ReadonlyArray<ServerLine>) {
+const releaseFromStoredQueues = Effect.fnUntraced(function*(
+  { definition, tenant }: LineGroup,
+  lines: ReadonlyArray<ServerLine>
+) {
   // Only these calls are certain to be in the snapshot that is read.
   const ticketsOfLines = lines.map((line) => line.queued.values)
-  const read = (tx: Attempt) => allReads(lines.map((line) => readServer(tx, line)))
+  const read = (tx: Attempt) => allReads(lines.map((line) => readServer(tx, definition, line)))
   // The calls themselves report a store that fails.
   const servers = yield* Effect.orElseSucceed(
     runTransaction(tenant, read, { maxAttempts: 1, workClass: "delivery" }),
     () => []
   )
   let releasingCount = 0
-  for (const [index, { isStuck, length }] of servers.entries()) {
+  for (const [index, { isLockNext, isStuck, length }] of servers.entries()) {
     const tickets = ticketsOfLines[index]!
     // If the queue has fewer messages than this process has tickets, the oldest calls have left it.
     const dequeuedCount = Math.max(0, tickets.length - length)
     const dequeued = tickets.slice(0, dequeuedCount).filter((ticket) => !ticket.isReleased)
-    const stuck = isStuck ? tickets.filter((ticket) => ticket.countsForHost) : []
+    const stuck = tickets.filter((ticket) => ticket.countsForHost && (isStuck || (isLockNext && !ticket.locks)))
     if (dequeued.length + stuck.length > 0) releasingCount++
     for (const ticket of dequeued) ticket.onDequeued()
     for (const ticket of stuck) ticket.releaseHost()

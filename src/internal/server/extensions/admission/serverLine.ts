@@ -24,6 +24,7 @@ import { LinkedList, type ListNode } from "../../../base/collections/linkedList.
 import { AdaptiveLimit, type LimitPolicy } from "../../../base/scheduling/adaptiveLimit.ts"
 import type { PoolPermit } from "../../../base/scheduling/permitPool.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Definition } from "../../definition/model.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import type { Applicant } from "./applicant.ts"
 import { CALL_POLICY, type HostLoad } from "./hostLoad.ts"
@@ -63,6 +64,7 @@ const weightAt = (position: number): number => {
 export interface LineGroup {
   readonly process: ProcessLoad
   readonly tenant: TenantRuntime
+  readonly definition: Definition
   readonly lines: Map<string, ServerLine>
   /** The lines with calls that have been written to their server's stored queue. */
   readonly queuedLines: Set<ServerLine>
@@ -123,6 +125,12 @@ export class ServerLine implements ServerCalls {
 
   get hasWaiters(): boolean {
     return this.#ordinary.waiting.first !== undefined || this.#locking.waiting.first !== undefined
+  }
+
+  /** Returns whether a call waits for the server's own limit against which the ticket counts, and not for a shared one. */
+  hasWaitersBehind(ticket: Ticket): boolean {
+    const { limit, waiting } = this.#laneOf(ticket)
+    return waiting.first !== undefined && !hasRoomFor(waiting.first, limit)
   }
 
   /** Adds a call, which may be admitted before this method returns. */
