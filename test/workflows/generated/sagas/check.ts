@@ -11,6 +11,8 @@ export interface End {
   readonly status: string
   /** The result of a success: the nodes on which it relies. */
   readonly names: ReadonlyArray<string>
+  /** The time of the end. */
+  readonly at: number
 }
 
 export interface Observation extends Pick<Desk, "journal" | "provider" | "workers"> {
@@ -54,9 +56,11 @@ const rulesOfNode = ({ root }: Saga, end: End, name: string, observation: Observ
     }
   }
   if (isBooking) {
-    // The execution does not await a compensation in a detached fork, so only an answer shows that it has worked.
+    // The execution does not await a compensation in a detached fork, so it knows only of an answer before its end.
     const isDetached = isInDetachedFork(root, name)
-    const isCompensated = callsOf(history, "undo").some(({ end }) => !isDetached || end === "answered")
+    const isCompensated = callsOf(history, "undo").some((call) =>
+      !isDetached || (call.end === "answered" && call.at + call.millis! < end.at)
+    )
     return {
       ...always,
       "is in effect after the end": applied > undone,

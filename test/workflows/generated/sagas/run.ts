@@ -28,12 +28,12 @@ const MAX_PATROLS = 1_000
 const readEnds = Admin.workflows.listAll().pipe(
   Stream.filter(({ workflow }) => workflow !== Line._tag),
   Stream.runCollect,
-  Effect.flatMap(Effect.forEach(Effect.fnUntraced(function*({ id, idempotencyKey, status }) {
+  Effect.flatMap(Effect.forEach(Effect.fnUntraced(function*({ id, idempotencyKey, status, updatedAt }) {
     const polled = status === "succeeded"
       ? Option.getOrUndefined(yield* workflowOf(idempotencyKey!).poll(id))
       : undefined
     const names = polled?._tag === "Complete" && Exit.isSuccess(polled.exit) ? polled.exit.value : []
-    return { execution: idempotencyKey!, id, status, names } satisfies End
+    return { execution: idempotencyKey!, id, status, names, at: updatedAt.epochMilliseconds } satisfies End
   })))
 )
 
