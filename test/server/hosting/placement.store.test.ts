@@ -259,6 +259,29 @@ storeSuite((name, backend) => {
     )
 
     test(
+      "a message that is sent during a large batch does not make that batch run again",
+      Effect.gen(function*() {
+        const cart = yield* Cart.client(address)
+        const skus = Array.from({ length: 40 }, (_, index) => `${index}`)
+        yield* Tenant.transact(Effect.forEach(skus, (sku) => Cart.castTx("Add", { sku }, address)))
+        let largeCommitCount = 0
+        const intercepted = yield* interceptedTenant({
+          before: ({ mutations }) =>
+            Effect.suspend(() => {
+              const isLarge = mutations.filter(({ op }) => op === "clear").length >= skus.length
+              if (isLarge) largeCommitCount++
+              return isLarge && largeCommitCount === 1 ? Effect.orDie(cart.cast("Add", { sku: "late" })) : Effect.void
+            })
+        })
+        yield* inTenant(intercepted)(host({ consumeK: 100 }))
+        const state = yield* until(cart.state, (state) => state?.items.includes("late") === true)
+        assert.deepStrictEqual(state?.items, ["of 7", ...skus, "late"])
+        assert.strictEqual(largeCommitCount, 1)
+        yield* untilIdle
+      })
+    )
+
+    test(
       "a cast activates a hosted server even if an earlier cast to it in the same batch was rolled back",
       Effect.gen(function*() {
         const release = yield* Deferred.make<void>()

@@ -48,6 +48,12 @@ import { measureQueue, recordQueueHead, recordQueueWait, shouldMeasureQueue } fr
 import { checkTimers, isTimerForNextBatch, recordTimerCheck, shouldCheckTimers } from "./timerCheck.ts"
 import { type DecodedEnvelope, decodeItem, handleUndecodable, needsFieldHistory } from "./undecodable.ts"
 
+/**
+ * A batch of this many messages leaves the clearing of the ready marker to the next batch. That clearing conflicts with
+ * each concurrent send, which is likely on so busy a server, and would waste the work of all these messages.
+ */
+const LARGE_BATCH_COUNT = 32
+
 /** Returns the transaction body of one batch. */
 export const batchBody = (
   server: ServerInstance,
@@ -147,7 +153,7 @@ const processItems = Effect.fnUntracedEager(function*(
   const isDrained = head.isEnd && count === head.items.length
   server.hasBacklog = !isDrained || acquiredLock !== undefined
   // The ready marker tells hosts that the server has work. Clearing it now saves a batch that finds nothing.
-  const isReadyMarkerCleared = !server.hasBacklog && consumer.mayClearReadyMarker &&
+  const isReadyMarkerCleared = !server.hasBacklog && consumer.mayClearReadyMarker && count < LARGE_BATCH_COUNT &&
     (yield* tryClearReadyMarker(server, tx, true))
   return { _tag: "Processed", applied, acquired: acquiredLock, isDrained, isReadyMarkerCleared }
 })
