@@ -2,8 +2,9 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
+import { LimitedStore } from "../limitedStore.ts"
 import { burst, type Counts, offer } from "../traffic.ts"
-import { assertAllAnswered, type Fleet, gateIf, runIn, test } from "./fleet.ts"
+import { assertAllAnswered, client as hosted, type Fleet, gateIf, runIn, test } from "./fleet.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
   hosted: true,
@@ -70,6 +71,18 @@ for (const [place, callerCount] of [["the host's process", 0], ["another process
       assert.isAtMost(yield* countUnanswered(yield* Effect.flatten(offer(1, 60, pay(millis)))), 20)
     })
   }
+}
+
+for (const [busy, servers, maxReads] of [["store", 500, 13_500], ["host", 100, 4_500]] as const) {
+  test(`short locks that overload the ${busy} cause few timeouts and few extra reads`, "gate", function*(fleet) {
+    const callerStore = busy === "store" ? fleet.store : new LimitedStore(50_000)
+    yield* fleet.start("1+1", callerStore)
+    const lock = (id: number) => fleet.run(Effect.flatMap(hosted(id), (server) => server.call("Relay", [])))
+    const send = (index: number) => index % 2 === 0 ? lock(index / 2 % servers) : fleet.add(servers)(index)
+    const counts = yield* Effect.flatten(offer(400, 10, send))
+    assert.isAtMost(counts.CallTimeout ?? 0, 40)
+    assert.isAtMost(callerStore.counts.reads, maxReads)
+  })
 }
 
 test("each calling process sends only a few calls to a slow locked handler", "gate", function*(fleet) {

@@ -43,8 +43,12 @@ export class HostLoad {
     this.pool = new PermitPool(CALL_POLICY, now)
   }
 
+  get isStalled(): boolean {
+    return this.#now() - this.#lastNonProbeMillis >= STALL_MILLIS
+  }
+
   probeIfStalled(workClass: SharedClass): void {
-    if (this.#now() - this.#lastNonProbeMillis >= STALL_MILLIS) this.pool.grantProbe(workClass)
+    if (this.isStalled) this.pool.grantProbe(workClass)
   }
 
   /**

@@ -18,6 +18,8 @@
  *    number of calls that an overloaded process rejects.
  * 4. A review reads only servers whose tickets may keep a call waiting. Other servers have nothing to release, so by (3)
  *    they would keep the review slow although many calls are stuck.
+ * 5. A review reads more servers only while the hosts seem idle: they answer nothing, and the store is fast. In an overload,
+ *    even short locks last long. Releasing all calls behind them would admit more calls, and make the locks longer still.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -43,6 +45,9 @@ const FEW_SERVERS = 8
 const MANY_SERVERS = 256
 const SAMPLE_GROWTH_FACTOR = 4
 
+/** Time of a review's read from which the store counts as busy. */
+const SLOW_READ_MILLIS = 100
+
 /** Reviews the queued calls until no call waits for admission. */
 export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup) {
   let delayMillis = MIN_DELAY_MILLIS
@@ -51,15 +56,17 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
     releaseWithoutReading(group)
     const lines = takeSample(group, sampleSize)
     if (lines.length > 0) {
+      const startMillis = group.process.now()
       const releasingCount = yield* releaseFromStoredQueues(group, lines)
-      const mostHadCallsToRelease = releasingCount > lines.length / 2
+      const isStoreFast = group.process.now() - startMillis < SLOW_READ_MILLIS
+      const speedsUp = releasingCount > lines.length / 2 && isStoreFast && group.hosts.every((host) => host.isStalled)
       // If the hosts have answered nothing for a while, let a trial call through, to learn whether they are really
       // busy.
       for (const host of group.hosts) {
         for (const workClass of SHARED_CLASSES) host.probeIfStalled(workClass)
       }
-      sampleSize = mostHadCallsToRelease ? Math.min(MANY_SERVERS, SAMPLE_GROWTH_FACTOR * sampleSize) : FEW_SERVERS
-      delayMillis = mostHadCallsToRelease ? MIN_DELAY_MILLIS : Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
+      sampleSize = speedsUp ? Math.min(MANY_SERVERS, SAMPLE_GROWTH_FACTOR * sampleSize) : FEW_SERVERS
+      delayMillis = speedsUp ? MIN_DELAY_MILLIS : Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
     }
     yield* Effect.sleep(delayMillis)
   }
