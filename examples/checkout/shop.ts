@@ -28,7 +28,8 @@ export class Warehouse extends Context.Service<Warehouse, {
   readonly ship: (orderId: string) => Effect.Effect<void, Error>
 }>()("Warehouse") {}
 
-const Shipments = Jobs.make("shipments", { data: Schema.String })
+/** By default, five crashes in a row make a job dead. A paid order would then stay unshipped without an alert. */
+const Shipments = Jobs.make("shipments", { data: Schema.String, maxLostRuns: Infinity })
 
 export const ShipmentWorker = Shipments.layerWorker(({ attempt, data: orderId }) =>
   Warehouse.use(({ ship }) => ship(orderId)).pipe(

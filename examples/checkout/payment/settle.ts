@@ -11,7 +11,9 @@ import { alert, ALERT_FROM_ATTEMPT } from "./alerts.ts"
 import { callStripe } from "./stripe.ts"
 
 const Settlement = Schema.Struct({ id: Schema.String, keep: Schema.Boolean })
-const Settlements = Jobs.make("settle payment", { data: Settlement })
+
+/** By default, five crashes in a row make a job dead. Its handler sees no crash, so a refund would end without an alert. */
+const Settlements = Jobs.make("settle payment", { data: Settlement, maxLostRuns: Infinity })
 
 /** Adds the job for the PaymentIntent `id` in the current transaction. The first decision about a payment stays. */
 export const settleTx = (id: string, keep: boolean) =>

@@ -1,6 +1,6 @@
 /** The two ways to run a story: on a test clock without faults, and in a simulation with crashes. */
 import { Duration, Effect, Layer, Logger, MutableRef, Random } from "effect"
-import type { Backend } from "effect-dgen"
+import { Admin, type Backend, Tenant } from "effect-dgen"
 import { DgenTest, Simulation } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { pass } from "../../../support/virtualTime.ts"
@@ -35,11 +35,22 @@ const CRASH_AFTER_REQUEST = 0.25
 /**
  * A simulation cannot skip the heartbeats of idle days. So a worker runs for this time, is killed, and is down for the
  * rest of a wait. The time is long enough for the next worker to see that the leases of the last one have expired.
+ *
+ * In a wait of days, the workers are hours apart, and each crash delays the next step by those hours. So a story that
+ * counts on the end of a sleep must first wait with `Shop.until` for its start.
  */
 const UPTIME_MILLIS = 50_000
 
 /** A simulation does not wait for promises. So this keeps its clock still while those of the SDK read an answer. */
 const holdClock = Effect.repeat(Effect.yieldNow, { times: 300 })
+
+/** Five crashes in a row stop an execution. This resumes it, as the page on payments tells the operator to do. */
+const resumeAfterCrashes = Tenant.transact(Effect.gen(function*() {
+  for (const { id, workflow } of (yield* Admin.workflows.list({ status: "stopped" })).items) {
+    const { problem } = yield* Admin.workflows.get(workflow, id)
+    if (problem?.message.includes("runs in a row were lost")) yield* Admin.workflows.resume(workflow, id)
+  }
+}))
 
 export const playInSimulation = (story: Story, seed: number) =>
   Simulation.run(
@@ -52,11 +63,13 @@ export const playInSimulation = (story: Story, seed: number) =>
       const runWorker = Effect.gen(function*() {
         const layer = shop.workerProcess(() => {
           Effect.runForkWith(context)(holdClock)
-          if (hasFaults.current && random.nextDoubleUnsafe() < CRASH_AFTER_REQUEST) Effect.runSync(worker.kill)
+          if (hasFaults.current && random.nextDoubleUnsafe() < CRASH_AFTER_REQUEST) shop.crash()
         })
         const worker: Simulation.Process = yield* world.spawn("worker", Layer.launch(layer), { restart: true })
+        shop.crash = () => Effect.runSync(worker.kill)
         yield* Effect.sleep(UPTIME_MILLIS)
         yield* worker.kill
+        yield* Effect.orDie(shop.run(resumeAfterCrashes))
       })
       shop.processes = {
         run: (effect) =>

@@ -77,6 +77,8 @@ export class Shop {
   network: Network = (_, send) => send()
   sale: Effect.Effect<unknown, NotPaid, SaleServices> = Effect.void
   processes!: Processes
+  /** Kills the running worker. Only a simulation can do that. */
+  crash: () => void = () => assert.fail("This story needs a simulation.")
 
   /** The step with which a `sale` hands over the goods. */
   readonly deliver = Activity.make({ name: "deliver", execute: Effect.sync(() => void (this.hasGoods = true)) })

@@ -3,7 +3,7 @@ import { describe, it } from "@effect/vitest"
 import { seeds } from "../../../support/seed.ts"
 import { NIGHTLY } from "../../../support/tier.ts"
 import { playInSimulation, playInVirtualTime } from "./processes.ts"
-import { stories } from "./stories.ts"
+import { crashStories, stories } from "./stories.ts"
 
 /** A simulation takes a few seconds, so the gate runs only one story in this many. */
 const GATE_SAMPLE = 20
@@ -13,7 +13,7 @@ describe("in virtual time", () => {
 })
 
 describe.each(seeds(1))("with crashes, seed %i", (seed) => {
-  for (const [index, [title, story]] of stories.entries()) {
+  for (const [index, [title, story]] of [...stories, ...Object.entries(crashStories)].entries()) {
     it.live(title, () => playInSimulation(story, seed * 1_000 + index), index % GATE_SAMPLE === 0 ? {} : NIGHTLY)
   }
 })

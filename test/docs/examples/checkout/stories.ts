@@ -1,6 +1,7 @@
 /** What customers and Stripe do to a checkout. Each story returns the one end that is right for it. */
-import { assert } from "@effect/vitest"
+import { assert, vi } from "@effect/vitest"
 import { Effect } from "effect"
+import { Admin, Tenant } from "effect-dgen"
 import { DurableClock, Workflow } from "effect/workflow"
 import { pay } from "../../../../examples/checkout/payment/pay.ts"
 import { stripeActivity } from "../../../../examples/checkout/payment/stripe.ts"
@@ -12,6 +13,15 @@ const HOLD = { ...PRICE, capture_method: "manual" } as const
 
 /** Longer than a hold lasts. */
 const packing = DurableClock.sleep({ name: "pack", duration: "8 days" })
+
+/** Starts and pays a sale, and returns when its `packing` has begun, so that the story's days count from there. */
+const startPacking = Effect.fnUntraced(function*(shop: Shop, sale: Shop["sale"]) {
+  const started = yield* shop.startAndPay(sale)
+  const get = Tenant.transact(Admin.workflows.get("Sale", started.id))
+  const isPacking = Effect.map(get, ({ waits }) => waits.some(({ name }) => name === "pack"))
+  yield* shop.until("the packing has begun", () => isPacking)
+  return started
+})
 
 /** Pays by card, and cancels the order before the shop has heard of the payment. */
 const payAndCancel = Effect.fnUntraced(function*(shop: Shop) {
@@ -234,13 +244,13 @@ const otherStories: Record<string, Story> = {
     return SOLD
   },
   *"a hold is released if the workflow is cancelled"(shop) {
-    const { id } = yield* shop.startAndPay(Effect.andThen(pay(ORDER, HOLD), packing))
+    const { id } = yield* startPacking(shop, Effect.andThen(pay(ORDER, HOLD), packing))
     yield* shop.wait("20 minutes")
     yield* shop.run(Sale.interrupt(id))
     return NOT_SOLD
   },
   *"a hold that has expired when the workflow succeeds alerts a person"(shop) {
-    const { intent } = yield* shop.startAndPay(Effect.all([pay(ORDER, HOLD), packing, shop.deliver]))
+    const { intent } = yield* startPacking(shop, Effect.all([pay(ORDER, HOLD), packing, shop.deliver]))
     yield* shop.wait("7 days")
     shop.stripe.expireHold(intent)
     yield* shop.wait("23 hours")
@@ -248,12 +258,15 @@ const otherStories: Record<string, Story> = {
     return { cents: 0, hasGoods: true, alerts: [/pi_\d+ cannot be collected/] }
   },
   *"a hold that expires before the workflow's own capture prevents the delivery"(shop) {
-    const { intent } = yield* shop.startAndPay(Effect.gen(function*() {
-      const id = yield* pay(ORDER, HOLD)
-      yield* packing
-      yield* stripeActivity("capture", async (stripe) => (await stripe.paymentIntents.capture(id)).status)
-      yield* shop.deliver
-    }))
+    const { intent } = yield* startPacking(
+      shop,
+      Effect.gen(function*() {
+        const id = yield* pay(ORDER, HOLD)
+        yield* packing
+        yield* stripeActivity("capture", async (stripe) => (await stripe.paymentIntents.capture(id)).status)
+        yield* shop.deliver
+      })
+    )
     yield* shop.wait("7 days")
     shop.stripe.expireHold(intent)
     yield* shop.wait("2 days")
@@ -371,6 +384,49 @@ const otherStories: Record<string, Story> = {
     yield* attemptFails(3)
     yield* attemptFails(4)
     return SOLD
+  }
+}
+
+/** Returns a function that crashes the worker in its first six calls, which is above the default of `maxLostRuns`. */
+const crashSixTimes = (shop: Shop) => {
+  let calls = 0
+  return () => {
+    const crashes = calls++ < 6
+    if (crashes) shop.crash()
+    return crashes
+  }
+}
+
+/** Stories for the simulation only. A handler cannot report its own crash, so crashes must never end a job for good. */
+export const crashStories: Record<string, Story> = {
+  *"a checkout that six crashes have stopped sells after the operator's resume"(shop) {
+    const crashes = crashSixTimes(shop)
+    shop.network = (kind, send) => kind === "create" && crashes() ? new Promise(() => {}) : send()
+    return yield* buy(shop)
+  },
+  *"six crashes in a row only delay a refund"(shop) {
+    const crashes = crashSixTimes(shop)
+    shop.network = (kind, send) => kind === "refund" && crashes() ? new Promise(() => {}) : send()
+    yield* payAndCancel(shop)
+    yield* shop.wait("2 hours")
+    return NOT_SOLD
+  },
+  *"six crashes in a row only delay a shipment"(shop) {
+    const crashes = crashSixTimes(shop)
+    shop.warehouse = Effect.suspend(() => crashes() ? Effect.never : Effect.void)
+    yield* shop.placeAndPay("card")
+    yield* shop.wait("2 hours")
+    return SOLD
+  },
+  *"six crashes in a row only delay an alert"(shop) {
+    const crashes = crashSixTimes(shop)
+    const set = shop.alerts.set.bind(shop.alerts)
+    vi.spyOn(shop.alerts, "set").mockImplementation((id, text) => crashes() ? shop.alerts : set(id, text))
+    const intent = yield* shop.placeAndPay("card")
+    yield* shop.untilStatus("paid")
+    shop.stripe.setDispute(intent, "open")
+    yield* shop.wait("2 hours")
+    return { cents: 0, hasGoods: true, alerts: [DISPUTED] }
   }
 }
 
