@@ -148,6 +148,25 @@ for (const servers of [1_000, 1_500]) {
   }
 }
 
+// Calls that may lock have a limit of their own, so their answers free no permit for an ordinary call, and vice versa.
+for (const [kind, stuckTag] of [["an ordinary", "Defer"], ["a locking", "Lock"]] as const) {
+  test(`answers to the other kind of call do not keep ${kind} call waiting amid locks`, "gate", function*(fleet) {
+    fleet.store.keysPerSecond = 50_000
+    yield* fleet.start("1+1")
+    const callAll = (tag: "Lock" | "Defer", first: number, count: number) =>
+      burst(count, (id) => call(first + id, tag, { timeout: "30 seconds" }))
+    const lockBriefly: Request = (id) => fleet.run(Effect.flatMap(client(id), (target) => target.call("Relay", [])))
+    const [checked, other] = stuckTag === "Defer" ? [fleet.add(), lockBriefly] : [lockBriefly, fleet.add()]
+    yield* Effect.forkChild(runIn((yield* fleet.spawn(Layer.empty)).context, callAll("Lock", 0, 480)))
+    yield* Effect.forkChild(offer(20, 4, other))
+    yield* Effect.sleep("1 second")
+    yield* Effect.forkChild(fleet.run(callAll(stuckTag, 0, 400)))
+    // A stalled process sends its newest call beyond the limit, so the checked call must not be the newest.
+    yield* Effect.forkChild(Effect.delay(fleet.run(callAll(stuckTag, 400, 80)), 2))
+    yield* Effect.delay(checked(0), 1)
+  })
+}
+
 test("the calls to a dead host keep no call to another host out", "nightly", function*(fleet) {
   fleet.store.keysPerSecond = 50_000
   yield* fleet.start("1+2")

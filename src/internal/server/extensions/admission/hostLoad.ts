@@ -21,6 +21,9 @@ export const CALL_POLICY: LimitPolicy = { min: 8, initial: 128, max: 1_024, fast
 /** Time without an answer to any call but a probe, after which probes are sent. */
 const STALL_MILLIS = 100
 
+/** Time without such an answer that an overload rarely explains. */
+const BLOCKED_MILLIS = 500
+
 /** What some hosts have answered so far, in monotonic time. */
 interface Progress {
   lastAnswerMillis: number
@@ -45,6 +48,11 @@ export class HostLoad {
 
   get isStalled(): boolean {
     return this.#now() - this.#lastNonProbeMillis >= STALL_MILLIS
+  }
+
+  /** Whether calls wait for this limit, and those that hold it have long gone unanswered. */
+  get isBlocked(): boolean {
+    return this.pool.hasWaiters && this.#now() - this.#lastNonProbeMillis >= BLOCKED_MILLIS
   }
 
   probeIfStalled(workClass: SharedClass): void {

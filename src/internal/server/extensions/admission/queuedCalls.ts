@@ -18,8 +18,9 @@
  *    number of calls that an overloaded process rejects.
  * 4. A review reads only servers whose tickets may keep a call waiting. Other servers have nothing to release, so by (3)
  *    they would keep the review slow although many calls are stuck.
- * 5. A review reads more servers only while the hosts seem idle: they answer nothing, and the store is fast. In an overload,
- *    even short locks last long. Releasing all calls behind them would admit more calls, and make the locks longer still.
+ * 5. A review reads more servers only while the hosts seem idle: they answer nothing (`seemIdle`), and the store is fast.
+ *    In an overload, even short locks last long. Releasing all calls behind them would admit more calls, and make the
+ *    locks longer still.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -31,6 +32,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { Definition } from "../../definition/model.ts"
 import * as Header from "../../storage/header.ts"
+import type { HostLoad } from "./hostLoad.ts"
 import type { LineGroup, ServerLine } from "./serverLine.ts"
 
 /** Time between two reviews. It doubles while they find nothing. */
@@ -59,7 +61,7 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
       const startMillis = group.process.now()
       const releasingCount = yield* releaseFromStoredQueues(group, lines)
       const isStoreFast = group.process.now() - startMillis < SLOW_READ_MILLIS
-      const speedsUp = releasingCount > lines.length / 2 && isStoreFast && group.hosts.every((host) => host.isStalled)
+      const speedsUp = releasingCount > lines.length / 2 && isStoreFast && seemIdle(group.hosts)
       // If the hosts have answered nothing for a while, let a trial call through, to learn whether they are really
       // busy.
       for (const host of group.hosts) {
@@ -71,6 +73,13 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
     yield* Effect.sleep(delayMillis)
   }
 })
+
+/**
+ * Calls that may lock have a limit of their own. Stuck calls can fill one of the two limits while the calls under the other
+ * are answered. An overload can look the same, but only briefly.
+ */
+const seemIdle = (hosts: ReadonlyArray<HostLoad>): boolean =>
+  hosts.every((host) => host.isStalled) || hosts.some((host) => host.isBlocked)
 
 /** Stops counting the calls whose callers have left. Without reviews, nothing would notice that they were handled. */
 export const releaseAbandoned = (group: LineGroup): void => {
