@@ -167,6 +167,20 @@ for (const [kind, stuckTag] of [["an ordinary", "Defer"], ["a locking", "Lock"]]
   })
 }
 
+test("a distant store does not keep a call waiting amid locks", "gate", function*(fleet) {
+  fleet.store.keysPerSecond = 50_000
+  yield* fleet.start("1+1")
+  const callAll = (tag: "Lock" | "Defer", first: number, count: number) =>
+    burst(count, (id) => call(first + id, tag, { timeout: "30 seconds" }))
+  yield* Effect.forkChild(runIn((yield* fleet.spawn(Layer.empty)).context, callAll("Lock", 0, 480)))
+  yield* Effect.sleep("2 seconds")
+  fleet.store.roundTripMillis = 110
+  yield* Effect.forkChild(fleet.run(callAll("Defer", 0, 400)))
+  // A stalled process sends its newest call beyond the limit, so the checked call must not be the newest.
+  yield* Effect.forkChild(Effect.delay(fleet.run(callAll("Defer", 400, 80)), 2))
+  yield* Effect.delay(fleet.add()(0), 1)
+})
+
 test("the calls to a dead host keep no call to another host out", "nightly", function*(fleet) {
   fleet.store.keysPerSecond = 50_000
   yield* fleet.start("1+2")

@@ -18,9 +18,8 @@
  *    number of calls that an overloaded process rejects.
  * 4. A review reads only servers whose tickets may keep a call waiting. Other servers have nothing to release, so by (3)
  *    they would keep the review slow although many calls are stuck.
- * 5. A review reads more servers only while the hosts seem idle: they answer nothing (`seemIdle`), and the store is fast.
- *    In an overload, even short locks last long. Releasing all calls behind them would admit more calls, and make the
- *    locks longer still.
+ * 5. A review reads more servers only while the hosts seem idle. In an overload, even short locks last long. Releasing all
+ *    calls behind them would admit more calls, and make the locks longer still.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -60,8 +59,7 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
     if (lines.length > 0) {
       const startMillis = group.process.now()
       const releasingCount = yield* releaseFromStoredQueues(group, lines)
-      const isStoreFast = group.process.now() - startMillis < SLOW_READ_MILLIS
-      const speedsUp = releasingCount > lines.length / 2 && isStoreFast && seemIdle(group.hosts)
+      const speedsUp = releasingCount > lines.length / 2 && seemIdle(group.hosts, group.process.now() - startMillis)
       // If the hosts have answered nothing for a while, let a trial call through, to learn whether they are really
       // busy.
       for (const host of group.hosts) {
@@ -75,11 +73,12 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
 })
 
 /**
- * Calls that may lock have a limit of their own. Stuck calls can fill one of the two limits while the calls under the other
- * are answered. An overload can look the same, but only briefly.
+ * A short silence of the hosts counts only if the store is fast, and neither the limit of ordinary calls nor that of calls
+ * that may lock has had an answer. A long silence counts by itself, because a store can be slow for its distance, and stuck
+ * calls can fill just one of the two limits.
  */
-const seemIdle = (hosts: ReadonlyArray<HostLoad>): boolean =>
-  hosts.every((host) => host.isStalled) || hosts.some((host) => host.isBlocked)
+const seemIdle = (hosts: ReadonlyArray<HostLoad>, readMillis: number): boolean =>
+  (readMillis < SLOW_READ_MILLIS && hosts.every((host) => host.isStalled)) || hosts.some((host) => host.isBlocked)
 
 /** Stops counting the calls whose callers have left. Without reviews, nothing would notice that they were handled. */
 export const releaseAbandoned = (group: LineGroup): void => {
