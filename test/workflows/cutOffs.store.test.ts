@@ -194,6 +194,19 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
   )
 
   test(
+    "after a cancel before the first run, a detached fork's activity is listed, and its request is not sent",
+    Effect.gen(function*() {
+      const log: Log = []
+      const notify = Workflow.addFinalizer(() => Effect.asVoid(Effect.orDie(step(log, "notify", after(log, "hotel")))))
+      const forks = Effect.all([Effect.forkDetach(guarded(log, hotel(log))), Effect.forkDetach(request(log, "charge"))])
+      yield* Effect.all([start(), interrupt, startFlow(Effect.andThen(Effect.all([notify, forks]), awaitGate))])
+      assert.strictEqual((yield* untilEnded).status, "interrupted")
+      assert.sameMembers(log, ["hotel", "notify"])
+      assert.deepStrictEqual(yield* cutOff, ["hotel"])
+    })
+  )
+
+  test(
     "a termination, which replays nothing, lists what was cut off earlier",
     Effect.gen(function*() {
       const log: Log = []

@@ -100,13 +100,16 @@ const isInDetachedChild = ({ root }: Saga, execution: string): boolean =>
 
 export const findViolations = (saga: Saga, observation: Observation): Array<string> => {
   const { journal, provider: { ledger, undos }, workers } = observation
-  // A cancel cannot keep an uninterruptible booking from starting. Other rules check that it is compensated.
-  const guarded = new Set(
-    nodesOf(saga.root).flatMap((node) => node.kind === "booking" && node.guard ? [node.name] : [])
+  // A cancel cannot keep a booking from starting if it is uninterruptible or in a detached fork. Other rules check that
+  // it is compensated or listed.
+  const unstoppable = new Set(
+    nodesOf(saga.root).flatMap((node) =>
+      node.kind === "booking" && (node.guard || isInDetachedFork(saga.root, node.name)) ? [node.name] : []
+    )
   )
   const hasSentEarly = saga.cancel?.number === 0 &&
     callsOf(journal, "send").some(({ execution, name }) =>
-      execution.startsWith("a") && !isInDetachedChild(saga, execution) && !guarded.has(name)
+      execution.startsWith("a") && !isInDetachedChild(saga, execution) && !unstoppable.has(name)
     )
   const strayUndos = undos.filter(({ execution, name, receipt }) =>
     receipt !== undefined && (ledger[receipt]?.execution !== execution || ledger[receipt].name !== name)
