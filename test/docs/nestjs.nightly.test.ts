@@ -8,7 +8,8 @@ import { runCommand } from "../../scripts/portable.mjs"
 import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { freePort } from "../support/freePort.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { markdownBlocks, read, root } from "./documents.ts"
+import { markdownBlocks, read } from "./documents.ts"
+import { makeClone } from "./examples/shell.ts"
 import { fileName, write } from "./programs.ts"
 
 const NEST = ["@nestjs/common@12.7.2", "@nestjs/core@12.7.0", "@nestjs/platform-express@12.6.3"]
@@ -86,6 +87,7 @@ const OTHER_FILES = {
 }
 
 const installed = temporaryFolder()
+const cloneParent = temporaryFolder()
 const env = { ...process.env, NODE_OPTIONS: undefined }
 const PATIENTLY = { timeout: 120_000, interval: 200 }
 
@@ -97,9 +99,8 @@ const run = (folder: string, command: string, ...args: Array<string>) => {
 
 beforeAll(() => {
   write(path.join(installed, "package.json"), "{}")
-  // The scripts of `npm pack` would rewrite documents that other tests are reading.
-  run(root, "npm", "run", "build")
-  run(root, "npm", "pack", "--ignore-scripts", "--pack-destination", installed)
+  // Packing rewrites `dist` and the documents, which other tests may be using.
+  run(makeClone(cloneParent), "npm", "pack", "--pack-destination", installed)
   const effect = `effect@${JSON.parse(read("node_modules/effect/package.json")).version}`
   const tarballs = fs.globSync("*.tgz", { cwd: installed })
   run(installed, "npm", "install", "--prefer-offline", "--no-audit", ...tarballs, effect, ...PACKAGES)

@@ -7,7 +7,8 @@ import { assert, beforeAll, expect, it, onTestFinished } from "vitest"
 import { runCommand } from "../../scripts/portable.mjs"
 import { freePort } from "../support/freePort.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { markdownBlocks, read, root } from "./documents.ts"
+import { markdownBlocks, read } from "./documents.ts"
+import { makeClone } from "./examples/shell.ts"
 import { fileName, write } from "./programs.ts"
 
 const PACKAGES = ["next@16.5.3", "react@19", "react-dom@19", "typescript@6", "@types/react@19", "@types/node@24"]
@@ -75,6 +76,7 @@ const OTHER_FILES = {
 }
 
 const cwd = temporaryFolder()
+const cloneParent = temporaryFolder()
 const env = {
   ...process.env,
   NODE_ENV: undefined,
@@ -98,9 +100,8 @@ const writeRecipe = () => {
 
 beforeAll(() => {
   for (const [name, code] of Object.entries(OTHER_FILES)) write(path.join(cwd, name), code)
-  // The scripts of `npm pack` would rewrite documents that other tests are reading.
-  run(root, "npm", "run", "build")
-  run(root, "npm", "pack", "--ignore-scripts", "--pack-destination", cwd)
+  // Packing rewrites `dist` and the documents, which other tests may be using.
+  run(makeClone(cloneParent), "npm", "pack", "--pack-destination", cwd)
   const effect = `effect@${JSON.parse(read("node_modules/effect/package.json")).version}`
   run(cwd, "npm", "install", "--prefer-offline", "--no-audit", ...fs.globSync("*.tgz", { cwd }), effect, ...PACKAGES)
 }, 600_000)
