@@ -17,7 +17,7 @@ import { declaresSuite, isHostable, withSuffix } from "./test/support/testFiles.
 const src = path.join(import.meta.dirname, "src")
 
 /** Matches the module ids of the library. */
-const IN_SRC = new RegExp(`${src.replaceAll(path.sep, "/").replaceAll(/\W/g, "\\$&")}/`)
+const IN_SRC = new RegExp(`${RegExp.escape(src.replaceAll(path.sep, "/"))}/`)
 
 /** The path of an optional JSON report, written in addition to the console output. */
 const report = process.env.VITEST_JSON
@@ -25,8 +25,6 @@ const report = process.env.VITEST_JSON
 // Workers and the child processes of tests inherit these variables, so they run the sources and never `dist`.
 Object.assign(process.env, withLibrary(process.env))
 process.env.NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --conditions=effect-dgen-source`
-// Node 22 warns that `node:sqlite` is experimental, and some tests expect a child process to print no warning.
-if (process.versions.node.startsWith("22.")) process.env.NODE_OPTIONS += " --disable-warning=ExperimentalWarning"
 // The compile cache halves the start-up time of those processes.
 process.env.NODE_COMPILE_CACHE ??= path.join(import.meta.dirname, "node_modules", ".cache", "node")
 for (const name of ["resolutionCache.ts", "seedProcess.ts", "useBundle.ts"]) {

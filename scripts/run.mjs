@@ -1,5 +1,4 @@
-// Installs missing dependencies, then runs a command with the project's Node version (the npm package `node`) first on
-// the PATH. The machine therefore needs only npm and Node 18 or newer.
+// Installs missing dependencies, then runs a command with their programs on the PATH, so that a fresh clone needs no set-up.
 //
 //   node scripts/run.mjs vitest run
 import { existsSync, mkdirSync, rmSync, statSync, symlinkSync } from "node:fs"
@@ -11,18 +10,16 @@ import { runCommand } from "./portable.mjs"
 const root = dirname(dirname(fileURLToPath(import.meta.url)))
 const bin = join(root, "node_modules", ".bin")
 const installed = join(root, "node_modules", ".package-lock.json")
-const projectNode = join(bin, process.platform === "win32" ? "node.cmd" : "node")
 
 const run = (command, args, env) => runCommand(command, args, { cwd: root, env, stdio: "inherit" })
 
 const needsInstall = () =>
-  !existsSync(installed) || !existsSync(projectNode) ||
-  statSync(installed).mtimeMs < statSync(join(root, "package-lock.json")).mtimeMs
+  !existsSync(installed) || statSync(installed).mtimeMs < statSync(join(root, "package-lock.json")).mtimeMs
 
 if (needsInstall()) {
   console.log("Installing missing dependencies ...")
-  // `npm ci` first deletes node_modules, from which this script's own Node.js may be running.
-  const install = existsSync(projectNode) ? ["install", "--no-save"] : ["ci"]
+  // `npm ci` would first delete node_modules, which another command may be using.
+  const install = existsSync(installed) ? ["install", "--no-save"] : ["ci"]
   const result = run("npm", [...install, "--no-audit", "--no-fund", "--loglevel=error"], process.env)
   if (result.status !== 0) process.exit(result.status ?? 1)
 }

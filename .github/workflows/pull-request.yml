@@ -83,9 +83,5 @@ jobs:
       - uses: actions/checkout@v6
       - uses: oven-sh/setup-bun@v2
       - uses: denoland/setup-deno@v2
-      - uses: actions/setup-node@v6
-        with:
-          node-version: 22
-      - run: echo "NODE_22=$(command -v node)" >> "$GITHUB_ENV"
       - uses: ./.github/actions/setup
-      - run: npm run check:runtimes -- "$NODE_22" bun deno
+      - run: npm run check:runtimes -- node bun deno

@@ -46,24 +46,16 @@ jobs:
       - run: npm run check
 
   quick:
-    name: Quick tier, Node ${{ matrix.node }}, oldest Effect
+    name: Quick tier, oldest Effect
     if: github.event_name != 'pull_request' || github.event.pull_request.head.repo.fork
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    strategy:
-      fail-fast: false
-      matrix:
-        node: [22, 24, 26]
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-      # The npm scripts run on the Node version of the package `node`.
-      - name: Install the versions under test
-        env:
-          NODE_MAJOR: ${{ matrix.node }}
+      - name: Install the oldest Effect
         run: |
           oldest=$(npm pkg get peerDependencies.effect | tr -d '"~')
-          npm install --no-save "node@$NODE_MAJOR" {effect,@effect/platform-node,@effect/sql-pg,@effect/vitest}"@$oldest"
-          node scripts/run.mjs node --version | grep "^v$NODE_MAJOR\."
+          npm install --no-save {effect,@effect/platform-node,@effect/sql-pg,@effect/vitest}"@$oldest"
       - run: npm run check:types
       - run: npm test

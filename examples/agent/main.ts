@@ -12,10 +12,7 @@ import "./page/build.mjs"
 
 // Each process accepts its own connections, so one that is frozen gets no new ones.
 cluster.schedulingPolicy = cluster.SCHED_NONE
-cluster.setupPrimary({
-  exec: join(import.meta.dirname, "server.ts"),
-  execArgv: [...process.execArgv, "--disable-warning=ExperimentalWarning"]
-})
+cluster.setupPrimary({ exec: join(import.meta.dirname, "server.ts") })
 
 cluster.on("listening", ({ process: { pid } }, { port }) => {
   console.log(`process ${pid} serves http://127.0.0.1:${port}; crash it with: kill -9 ${pid}`)

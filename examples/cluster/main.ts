@@ -48,7 +48,7 @@ interface WorkerProcess {
 
 const forkWorker = (args: ReadonlyArray<string>): ChildProcess => {
   const child = fork(join(import.meta.dirname, "worker.ts"), [store, ...args], {
-    execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
+    execArgv: ["--conditions=effect-dgen-source"]
   })
   // A child that fails without being killed has already printed its error.
   child.once("exit", (code) => {
@@ -65,8 +65,10 @@ const startWorker = (title: string, args: ReadonlyArray<string>): WorkerProcess 
 
 const finish = (worker: WorkerProcess): Promise<void> =>
   new Promise((resolve, reject) => {
-    worker.child.once("exit", (code) =>
-      code === 0 ? resolve() : reject(new Error(`${worker.title} exited with code ${code}`)))
+    worker.child.once(
+      "exit",
+      (code) => code === 0 ? resolve() : reject(new Error(`${worker.title} exited with code ${code}`))
+    )
     worker.child.send("finish")
   })
 

@@ -35,4 +35,4 @@ const publish = Effect.andThen(Effect.repeat(publishNext, { while: (more) => mor
 const work: Effect.Effect<void, unknown, Tenant.Tenant> = role === "consumer" ? consume : publish
 
 await Effect.runPromise(Effect.provide(work, Tenant.layer(path).pipe(Layer.provide(backendLayer(store)))))
-process.disconnect()
+process.disconnect!()

@@ -34,7 +34,7 @@ interface WorkerEvent {
 const startWorker = (mode: "hang" | "send") =>
   Effect.map(Queue.unbounded<WorkerEvent>(), (events) => {
     const child = fork(path.join(import.meta.dirname, "worker.ts"), [filename, mode], {
-      execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
+      execArgv: ["--conditions=effect-dgen-source"]
     })
     child.on("message", (message) => void Queue.offerUnsafe(events, message as WorkerEvent))
     return { child, nextEvent: Queue.take(events) }

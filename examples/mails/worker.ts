@@ -34,4 +34,4 @@ await Effect.runPromise(
     Effect.provideService(References.MinimumLogLevel, "Error")
   )
 )
-process.disconnect()
+process.disconnect!()

@@ -1,4 +1,4 @@
-FROM node:24-slim
+FROM node:26-slim
 WORKDIR /app
 # A dependency that you installed from a .tgz file must be in this folder.
 COPY package*.json *.tgz ./

@@ -31,8 +31,7 @@ const stop = async (exitCode: number) => {
 
 const supervise = (index: number, provider: string): void => {
   const env = { ...process.env, PORT: `${port && port + index}`, PROVIDER_URL: provider, WEBHOOK_SECRET: secret }
-  const execArgv = [...process.execArgv, "--disable-warning=ExperimentalWarning"]
-  const child = children[index] = fork(new URL("server.ts", import.meta.url), { env, execArgv })
+  const child = children[index] = fork(new URL("server.ts", import.meta.url), { env })
   child.once("message", (url: string) => {
     urls[index] = url
     console.log(`process ${index + 1} serves ${url}; crash it with: kill -9 ${child.pid}`)

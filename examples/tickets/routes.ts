@@ -15,7 +15,7 @@ export const routes = new Hono()
   .get("/", async (c) => c.html(await readFile(new URL("index.html", import.meta.url), "utf8")))
   .post("/webhook", bodyLimit({ maxSize: 1_000_000, onError: (c) => c.body(null, 413) }), async (c) => {
     if (!await timingSafeEqual(c.req.header("secret") ?? "", secret)) return c.body(null, 401)
-    const report = await c.req.json().catch(() => undefined)
+    const report = await c.req.json<{ token?: unknown; paid?: unknown } | null>().catch(() => undefined)
     if (typeof report?.token !== "string" || typeof report.paid !== "boolean") return c.body(null, 400)
     await dgen.workflow(Checkout).succeed(Paid, { token: report.token, value: report.paid })
     return c.body(null, 204)

@@ -28,7 +28,7 @@ const startWorker = (name: string) =>
   Effect.acquireRelease(
     Effect.sync(() =>
       fork(path.join(import.meta.dirname, "worker.ts"), [filename, name], {
-        execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
+        execArgv: ["--conditions=effect-dgen-source"]
       })
     ),
     (worker) => stop(worker, () => worker.kill())

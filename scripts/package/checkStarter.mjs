@@ -1,7 +1,7 @@
-// Generates the starter from the packed package, installs it, and runs it and its tests. `pack:check` does so on the
-// project's Node. To check other runtimes, name their executables:
+// Generates the starter from the packed package, installs it, and runs it and its tests. `pack:check` does so on
+// Node. To check other runtimes, name their executables:
 //
-//   npm run check:runtimes -- bun deno /opt/node22/bin/node
+//   npm run check:runtimes -- bun deno
 import assert from "node:assert/strict"
 import { spawn } from "node:child_process"
 import { once } from "node:events"

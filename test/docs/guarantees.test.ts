@@ -18,7 +18,7 @@ const titlePatterns = (code: string): ReadonlyArray<RegExp> =>
   Array.from(code.matchAll(/(?<!\b(?:describe|skip|todo))\(\s*(["`])(.+?)\1,/g), ([, , title]) => title!)
     .map((title) => title.replace(/ \([^()]*\$\{.*$/, "").split(/\$\{.*?\}|%s/))
     .filter((parts) => parts.join("").length >= MIN_FIXED_CHARS)
-    .map((parts) => new RegExp(`^${parts.map((part) => part.replace(/[^\w ]/g, "\\$&")).join(".+")}$`))
+    .map((parts) => new RegExp(`^${parts.map((part) => RegExp.escape(part)).join(".+")}$`))
 
 const hasTest = (code: string, title: string): boolean => titlePatterns(code).some((pattern) => pattern.test(title))
 

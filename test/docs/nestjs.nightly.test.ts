@@ -12,8 +12,8 @@ import { markdownBlocks, read } from "./documents.ts"
 import { makeClone } from "./examples/shell.ts"
 import { fileName, write } from "./programs.ts"
 
-const NEST = ["@nestjs/common@12.7.2", "@nestjs/core@12.7.0", "@nestjs/platform-express@12.6.3"]
-const PACKAGES = [...NEST, "reflect-metadata", "rxjs", "pg@8", "typescript@6", "@types/node@24", "@types/express@5"]
+const NEST = ["@nestjs/common@12.9.0", "@nestjs/core@12.9.0", "@nestjs/platform-express@12.9.0"]
+const PACKAGES = [...NEST, "reflect-metadata", "rxjs", "pg@8", "typescript@6", "@types/node@26", "@types/express@5"]
 
 const RECIPE = Object.fromEntries(
   markdownBlocks("docs/how-to/bullmq.md").flatMap((block) => fileName(block) ? [[fileName(block)!, block.code]] : [])

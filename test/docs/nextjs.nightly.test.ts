@@ -11,7 +11,7 @@ import { markdownBlocks, read } from "./documents.ts"
 import { makeClone } from "./examples/shell.ts"
 import { fileName, write } from "./programs.ts"
 
-const PACKAGES = ["next@16.5.3", "react@19", "react-dom@19", "typescript@6", "@types/react@19", "@types/node@24"]
+const PACKAGES = ["next@16.5.3", "react@19", "react-dom@19", "typescript@6", "@types/react@19", "@types/node@26"]
 const NEXT = "node_modules/next/dist/bin/next"
 
 /** What `create-next-app` provides, a page whose job reports the cookies that it can see, and two bundles that swap secrets. */

@@ -97,7 +97,7 @@ it("the import rules report each kind of violation, and no other import", () => 
 
   const { status, stderr, stdout } = spawnSync(process.execPath, [
     `--import=${pathToFileURL(path.join(root, "scripts/typescript6.mjs"))}`,
-    path.join(root, "node_modules/dependency-cruiser/bin/dependency-cruise.mjs"),
+    path.join(root, "node_modules/dependency-cruiser/bin/dependency-cruiser.mjs"),
     `--config=${path.join(root, ".dependency-cruiser.mjs")}`,
     "src"
   ], { cwd, encoding: "utf8", env: { ...process.env, FORCE_COLOR: "0" } })

@@ -5,7 +5,7 @@ runs:
   steps:
     - uses: actions/setup-node@v6
       with:
-        node-version: 24
+        node-version: 26
         cache: npm
     - run: npm ci --no-audit --no-fund
       shell: bash

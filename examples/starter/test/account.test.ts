@@ -24,9 +24,11 @@ test("a withdrawal lowers the balance and sends one receipt, even if it is retri
     const account = yield* Account.client({ tuid: ["ada"] })
     yield* account.call("Deposit", { amount: 100 })
 
-    const withdraw = account.call("Withdraw", { amount: 30 }, {
-      idempotencyKey: "rent"
-    })
+    const withdraw = account.call(
+      "Withdraw",
+      { amount: 30 },
+      { idempotencyKey: "rent" }
+    )
     assert.equal(yield* withdraw, 70)
     assert.equal(yield* withdraw, 70)
 

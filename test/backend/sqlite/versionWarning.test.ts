@@ -25,7 +25,7 @@ it.live.each(["3.50.4", "3.51.2"])(
   (version) =>
     Effect.map(logsOn(version), (logs) => {
       assert.lengthOf(logs, 1)
-      assert.match(logs[0]!, new RegExp(`SQLite ${version}, which can lose .* 22.22.3`))
+      assert.match(logs[0]!, new RegExp(`SQLite ${version}, which can lose .* Node.js 26`))
     })
 )
 

@@ -29,7 +29,7 @@ afterEach(() => {
 /** Starts a process. A `sender` has the new version and no host. */
 const start = (filename: string, recipe: string, version: "old" | "new" | "sender"): Promise<AppProcess> => {
   const child = fork(path.join(import.meta.dirname, "child.ts"), [filename, recipe, version], {
-    execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
+    execArgv: ["--conditions=effect-dgen-source"]
   })
   children.add(child)
   const actionRuns: Array<any> = []

@@ -65,7 +65,7 @@ const runWorker = async (index: number, step: number, from: number, count: numbe
     }
     process.send?.({ seed })
   }
-  process.disconnect()
+  process.disconnect!()
 }
 
 interface Report {

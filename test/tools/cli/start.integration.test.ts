@@ -11,13 +11,13 @@ const runOn = (version: string, ...args: Array<string>) => {
   return spawnSync(process.execPath, [pretend, MAIN, ...args], { encoding: "utf8" })
 }
 
-it.each(["20.20.2", "22.9.0"])("Node.js %s gets one line with the versions to install", (version) => {
+it.each(["20.20.2", "24.21.0", "25.9.0"])("Node.js %s gets one line with the versions to install", (version) => {
   const { status, stderr, stdout } = runOn(version, "--help")
-  const sentence = `effect-dgen cannot run on Node.js ${version}. Install the newest Node.js 22, 24 or 26.\n`
+  const sentence = `effect-dgen cannot run on Node.js ${version}. Install Node.js 26 or later.\n`
   assert.deepStrictEqual([status, stdout, stderr], [1, "", sentence])
 })
 
-it.each(["22.19.0", "24.0.0"])(
+it.each(["26.0.0", "100.0.0"])(
   "Node.js %s runs the CLI, which answers a surplus argument with the command's help",
   (version) => {
     const { status, stderr } = runOn(version, "init", "shop", "surplus")

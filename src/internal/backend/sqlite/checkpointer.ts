@@ -102,8 +102,8 @@ export class Checkpointer {
     this.#worker = runClean(() =>
       new Worker(WORKER_SOURCE, {
         eval: true,
-        // On Node 22, the main thread has already printed this warning.
-        execArgv: ["--disable-warning=ExperimentalWarning"],
+        // The thread must not inherit the application's flags, which can preload modules or change how its source is read.
+        execArgv: [],
         name: "effect-dgen checkpoints",
         workerData: { filename, identity, limitBytes, url }
       })

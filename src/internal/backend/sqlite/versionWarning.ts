@@ -21,7 +21,6 @@ export const warnOfOldSqlite: Effect.Effect<void> = Effect.suspend(() => {
   if (version.localeCompare(FIRST_SAFE_VERSION, "en", { numeric: true }) >= 0) return Effect.void
   return Effect.logWarning(
     `This runtime includes SQLite ${version}, which can lose acknowledged commits (the WAL-reset bug). Upgrade every ` +
-      `process that opens this store to a runtime with SQLite ${FIRST_SAFE_VERSION} or later: Node.js 22 from 22.22.3, ` +
-      "Node.js 24 from 24.15, or Node.js 26"
+      `process that opens this store to a runtime with SQLite ${FIRST_SAFE_VERSION} or later, such as Node.js 26`
   )
 })

@@ -16,8 +16,8 @@ import { isInterruptible } from "./effectInternals.ts"
 type RunClean = <A>(task: () => A) => A
 
 /**
- * Node has no public way to leave a context. A resource keeps the inherited stores under these symbols, on Node 24 and on
- * Node 22.
+ * Node has no public way to leave a context. A resource keeps the inherited stores under the first symbol, or under the
+ * second with `--no-async-context-frame`.
  */
 const STORE_SYMBOLS = new Set<string | undefined>(["context_frame", "kResourceStore"])
 
@@ -33,7 +33,7 @@ const makeRunClean = (): RunClean => {
   // Where clearing has no effect, the context of the first import is the least likely to be that of a request.
   const root = cleared.runInAsyncScope(() => probe.getStore()) ? makeResource() : cleared
   probe.disable()
-  // Node 22 writes a store to the current resource, so a task must not run directly in the shared one.
+  // With that flag, Node writes a store to the current resource, so a task must not run directly in the shared one.
   return (task) => root.runInAsyncScope(makeResource).runInAsyncScope(task)
 }
 

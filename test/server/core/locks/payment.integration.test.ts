@@ -63,7 +63,7 @@ const startChild = (filename: string, folder: string, hangAt: "before" | "after"
   Effect.acquireRelease(
     Effect.sync(() =>
       fork(path.join(import.meta.dirname, "paymentChild.ts"), [filename, folder, hangAt], {
-        execArgv: ["--conditions=effect-dgen-source", "--disable-warning=ExperimentalWarning"]
+        execArgv: ["--conditions=effect-dgen-source"]
       })
     ),
     (child) => Effect.sync(() => child.kill("SIGKILL"))
