@@ -767,39 +767,40 @@ export const index = <State, Tuid = unknown>(
  * @since 0.1.0
  * @category definitions
  */
-export const Service = <Self>(): {
-  <
-    const Name extends string,
-    S extends ProtocolTypes.PureSchema | StateVersions<any>,
-    const M extends ProtocolTypes.Messages,
-    const A extends ProtocolTypes.Actions = {},
-    const H extends boolean = false,
-    E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
-    I extends string = never,
-    Shared = Tuple.Tuple,
-    Tuid = Shared
-  >(
-    this: Explain<DefinitionMistakes<H, I>>,
-    protocol: ProtocolTypes.Protocol<Name, M, Shared>,
-    options: DefinitionOptions<S, A, H, E, I, Tuid> & ActionEndOptions<A, M>
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I, Tuid>
-  <
-    const Name extends string,
-    S extends ProtocolTypes.PureSchema | StateVersions<any>,
-    const M extends ProtocolTypes.Messages,
-    const A extends ProtocolTypes.Actions = {},
-    const H extends boolean = false,
-    E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
-    I extends string = never,
-    Tuid = Tuple.Tuple
-  >(
-    this: Explain<DefinitionMistakes<H, I>>,
-    name: Name,
-    options: DefinitionOptions<S, A, H, E, I, Tuid> & ActionEndOptions<A, M> & { readonly messages: M }
-  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I, Tuid>
-} =>
-(nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages, any>, options: unknown): any =>
-  Services.define(nameOrProtocol, options)
+export const Service =
+  <Self>(): {
+    <
+      const Name extends string,
+      S extends ProtocolTypes.PureSchema | StateVersions<any>,
+      const M extends ProtocolTypes.Messages,
+      const A extends ProtocolTypes.Actions = {},
+      const H extends boolean = false,
+      E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
+      I extends string = never,
+      Shared = Tuple.Tuple,
+      Tuid = Shared
+    >(
+      this: Explain<DefinitionMistakes<H, I>>,
+      protocol: ProtocolTypes.Protocol<Name, M, Shared>,
+      options: DefinitionOptions<S, A, H, E, I, Tuid> & ActionEndOptions<A, M>
+    ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I, Tuid>
+    <
+      const Name extends string,
+      S extends ProtocolTypes.PureSchema | StateVersions<any>,
+      const M extends ProtocolTypes.Messages,
+      const A extends ProtocolTypes.Actions = {},
+      const H extends boolean = false,
+      E extends ProtocolTypes.PureSchema | StateVersions<any> = never,
+      I extends string = never,
+      Tuid = Tuple.Tuple
+    >(
+      this: Explain<DefinitionMistakes<H, I>>,
+      name: Name,
+      options: DefinitionOptions<S, A, H, E, I, Tuid> & ActionEndOptions<A, M> & { readonly messages: M }
+    ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H, ProtocolTypes.StateType<E>, I, Tuid>
+  } =>
+  (nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages, any>, options: unknown): any =>
+    Services.define(nameOrProtocol, options)
 
 type OrAnyTuple<Tuid> = Tuid extends ReadonlyArray<unknown> ? Tuid : Tuple.Tuple
 

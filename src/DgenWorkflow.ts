@@ -199,12 +199,14 @@ const RULES = {
 export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, BackendError, Tenant> =>
   Layer.effect(
     WorkflowEngine,
-    Effect.flatMap(CurrentTenant, (tenant) =>
-      Result.match(Options.parseExact(RULES, options, FlowControl.OPTION_PLACES), {
-        onFailure: (problem) =>
-          Effect.die(new InvalidOption(problem)),
-        onSuccess: (settings) => makeEngine(tenant, settings)
-      }))
+    Effect.flatMap(
+      CurrentTenant,
+      (tenant) =>
+        Result.match(Options.parseExact(RULES, options, FlowControl.OPTION_PLACES), {
+          onFailure: (problem) => Effect.die(new InvalidOption(problem)),
+          onSuccess: (settings) => makeEngine(tenant, settings)
+        })
+    )
   ).pipe(
     Layer.provideMerge(Layer.effectContext(testClockCrypto)),
     Layer.merge(Layer.effect(CurrentPromiseOperations, Effect.map(CurrentTenant, makePromiseOperations)))

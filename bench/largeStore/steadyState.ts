@@ -47,10 +47,15 @@ const makeLoads = (retention: number): Record<SteadyKind, Load> => {
       table,
       layer,
       create: () =>
-        Effect.flatMap(Till.client({ tuid: [pickServer()] }), (till) =>
-          till.call("Pay", { emits: table === "order" }, {
-            idempotencyKey: table === "idem" ? randomUUID() : undefined
-          }))
+        Effect.flatMap(
+          Till.client({ tuid: [pickServer()] }),
+          (till) =>
+            till.call(
+              "Pay",
+              { emits: table === "order" },
+              { idempotencyKey: table === "idem" ? randomUUID() : undefined }
+            )
+        )
     })
   }
   const [plain, recorded] = [makeServers(0), makeServers(10)]

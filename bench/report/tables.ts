@@ -94,10 +94,13 @@ const everydayTable = ({ cases }: Results<EverydayRound>): string => {
   const rowsOf = (operation: Operation) =>
     all.filter(isOurs).map((row) => ({ ...row, rounds: row.rounds.map((round) => round.operations![operation]) }))
   const rateTitles = cases.map(({ title }) => `Per second, ${title.split(", ")[1]}`)
-  return table(["Operation", ...rateTitles, "Attempts", "Reads", "Writes", ...costs.map(({ heading }) => heading)], [
-    ...Object.entries(OPERATIONS).map(([operation, title]) => toLine(title, rowsOf(operation as Operation))),
-    ...[...rivals].map(([contender, rows]) => toLine(`Transfer: ${contender}`, rows))
-  ])
+  return table(
+    ["Operation", ...rateTitles, "Attempts", "Reads", "Writes", ...costs.map(({ heading }) => heading)],
+    [
+      ...Object.entries(OPERATIONS).map(([operation, title]) => toLine(title, rowsOf(operation as Operation))),
+      ...[...rivals].map(([contender, rows]) => toLine(`Transfer: ${contender}`, rows))
+    ]
+  )
 }
 
 const lockTable = ({ cases }: Results<LockRound>): string =>
@@ -115,13 +118,16 @@ const lockTable = ({ cases }: Results<LockRound>): string =>
 const overloadTable = ({ cases }: Results<OverloadRound>): string => {
   const row = cases[0]!.rows[0]!
   const columns: ReadonlyArray<keyof Period> = ["answered", "rejected", "p50Millis", "p99Millis"]
-  return table([withProblems("Load", row), "Answered per second", "Rejected per second", "p50, ms", "p99, ms"], [
-    ["Capacity", spread(ratesOf(row)), "–", "–", spread(row.rounds.map((round) => round.p99Millis))],
-    ...LOADS.map((load, phase) => [
-      `Then ${load}× capacity`,
-      ...columns.map((column) => spread(row.rounds.map((round) => round.phases[phase]![column])))
-    ])
-  ])
+  return table(
+    [withProblems("Load", row), "Answered per second", "Rejected per second", "p50, ms", "p99, ms"],
+    [
+      ["Capacity", spread(ratesOf(row)), "–", "–", spread(row.rounds.map((round) => round.p99Millis))],
+      ...LOADS.map((load, phase) => [
+        `Then ${load}× capacity`,
+        ...columns.map((column) => spread(row.rounds.map((round) => round.phases[phase]![column])))
+      ])
+    ]
+  )
 }
 
 const idleTable = ({ cases }: Results<IdleRound>): string => {

@@ -150,8 +150,10 @@ const awaitOrders = (process: Process) =>
   concurrently(
     5,
     (caller) =>
-      Effect.forEach(range(8), (turn) =>
-        Effect.andThen(Order.execute({ id: `${process.index} ${caller} ${turn}` }), finished(process)))
+      Effect.forEach(
+        range(8),
+        (turn) => Effect.andThen(Order.execute({ id: `${process.index} ${caller} ${turn}` }), finished(process))
+      )
   )
 
 const awaitedOrders = {

@@ -50,9 +50,11 @@ export const conversation = Conversation.behaviour({
     Ask: Effect.fnUntraced(function*({ text }, state, { id, tuid }) {
       if (state.executionId !== null) return yield* new Refused({ message: "An answer is in progress." })
       if (state.transcript.length === 0) {
-        yield* organisation.callTx("Opened", { id: tuid[1], title: [...text].slice(0, 60).join("") }, {
-          tuid: [tuid[0]]
-        })
+        yield* organisation.callTx(
+          "Opened",
+          { id: tuid[1], title: [...text].slice(0, 60).join("") },
+          { tuid: [tuid[0]] }
+        )
       }
       const onEnd = Conversation.continuation("Ended", { tuid })
       const { executionId } = yield* DgenWorkflow.startTx(Answer, { tuid, questionId: id }, { onEnd })

@@ -68,9 +68,11 @@ export const OrderHost = Order.layerHost(Order.behaviour({
       // A second click on the button starts nothing.
       if (order !== null && order.status !== "unpaid") return DgenServer.reply(undefined, order)
       const attempt = (order?.attempt ?? 0) + 1
-      const { executionId } = yield* DgenWorkflow.startTx(Checkout, { orderId: String(tuid[0]), attempt }, {
-        onEnd: Order.continuation("CheckoutEnded", { tuid })
-      })
+      const { executionId } = yield* DgenWorkflow.startTx(
+        Checkout,
+        { orderId: String(tuid[0]), attempt },
+        { onEnd: Order.continuation("CheckoutEnded", { tuid }) }
+      )
       return DgenServer.reply(undefined, { ...order, user, status: "paying", attempt, executionId })
     }),
     CheckoutEnded: Effect.fnUntraced(function*(ended, order, { tuid }) {

@@ -42,8 +42,7 @@ const bundle = (project, source, bundler, format, external = []) => {
 }
 
 /** A program that calls a hosted server and serves the dashboard. */
-const application = (backend, options) =>
-  `import { Effect, Layer, Schema } from "effect"
+const application = (backend, options) => `import { Effect, Layer, Schema } from "effect"
 import { HttpRouter, HttpServer } from "effect/http"
 import { ${backend}, Dashboard, DgenServer, Tenant } from "effect-dgen"
 
@@ -124,8 +123,7 @@ await import(process.argv[1])
 console.log(count)`
 
 /** A function that makes one call on PostgreSQL, with the definition that `define` creates from `options`. */
-const oneCall = (define) =>
-  `import { Effect, Layer, Schema } from "effect"
+const oneCall = (define) => `import { Effect, Layer, Schema } from "effect"
 import { DgenClient, DgenServer, PostgresBackend, Protocol, Tenant } from "effect-dgen"
 const options = { hosted: true, state: Schema.Int, messages: { Add: Protocol.call({ payload: { by: Schema.Int } }) } }
 const Counter = ${define}("Counter", options)

@@ -398,8 +398,10 @@ export const run = <A, E>(
     const processId = Bytes.fromHex(deriveIdentity("simulation", options.seed))
     seedIds(processId)
     const main = Effect.scoped(
-      Effect.flatMap(makeBackend(state.store), (backend) =>
-        Effect.provideService(program(world), Backend, { ...backend, processId }))
+      Effect.flatMap(
+        makeBackend(state.store),
+        (backend) => Effect.provideService(program(world), Backend, { ...backend, processId })
+      )
     )
     return runScheduler(state, Effect.runForkWith(state.makeContext(runtime, state.random))(main))
   })

@@ -75,14 +75,14 @@ storeSuite((name, backend) =>
           const scope = yield* Scope.make()
           let running = 0
           for (const name of ["first", "second"]) {
-            const start = Effect.flatMap(tenant(name), (context) =>
-              inTenant(context)(startBusyApplication(() => running++)))
+            const start = Effect.flatMap(
+              tenant(name),
+              (context) => inTenant(context)(startBusyApplication(() => running++))
+            )
             yield* Scope.provide(start, scope)
           }
           yield* until(
-            Effect.sync(() =>
-              running
-            ),
+            Effect.sync(() => running),
             (count) => count === 2 * BUSY_HANDLERS
           )
           yield* Effect.andThen(isUp.close, Effect.sleep(300))

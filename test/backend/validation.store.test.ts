@@ -99,10 +99,10 @@ storeSuite((name, backend) => {
           }
           for (const [operation, args] of Object.entries(operations)) {
             const reason = yield* rejectionReason(untypedTransaction[operation](...args))
-            assert.deepStrictEqual([reason._tag, reason.message.split(":")[0]], [
-              "InvalidArgument",
-              `Transaction.${operation}`
-            ])
+            assert.deepStrictEqual(
+              [reason._tag, reason.message.split(":")[0]],
+              ["InvalidArgument", `Transaction.${operation}`]
+            )
           }
           const inside = yield* rejectionReason(untypedTransaction.getRange({ begin: ["a"], end: tuple }))
           assert.strictEqual(inside._tag, "InvalidArgument")

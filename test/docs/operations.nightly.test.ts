@@ -140,14 +140,10 @@ const enqueue = (backend: Layer.Layer<Backend.Backend, unknown>) =>
   }).pipe(Effect.provide(Layer.provide(Tenant.layer(["app"]), backend)))
 
 it("every command block for backups, restores and maintenance has a test", () => {
-  assert.deepStrictEqual([
-    ...otherBackups,
-    ...otherRestores,
-    ...otherSqlite,
-    ...otherSql,
-    ...otherPostgres,
-    ...otherSteps
-  ], [])
+  assert.deepStrictEqual(
+    [...otherBackups, ...otherRestores, ...otherSqlite, ...otherSql, ...otherPostgres, ...otherSteps],
+    []
+  )
 })
 
 it.live(

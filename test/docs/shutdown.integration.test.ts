@@ -45,10 +45,10 @@ const EDITS: Record<string, ReadonlyArray<readonly [string | RegExp, string]>> =
     ],
     ["Workers = Layer.mergeAll(", "$& Slow.SlowWorker, Slow.TaskWorker, Slow.InvitationWorker,"]
   ],
-  "src/main.ts": [[/^/, `import { SlowRoute } from "./slow.ts"\n`], [
-    "merge(ApiRoutes",
-    "mergeAll(SlowRoute, ApiRoutes"
-  ]]
+  "src/main.ts": [
+    [/^/, `import { SlowRoute } from "./slow.ts"\n`],
+    ["merge(ApiRoutes", "mergeAll(SlowRoute, ApiRoutes"]
+  ]
 }
 
 const Invitations = Jobs.make("invitations", { data: Schema.String })

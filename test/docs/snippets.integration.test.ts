@@ -108,15 +108,18 @@ describe("snippets in the documentation", () => {
   })
 
   it("only the documents that a test follows have blocks that are files", () => {
-    assert.deepStrictEqual([...new Set(files.map(documentOf))], [
-      "docs/guides/tutorial.md",
-      "docs/how-to/bullmq.md",
-      "docs/how-to/heavy-work.md",
-      "docs/how-to/nextjs.md",
-      "docs/operations/deploying.md",
-      "docs/operations/monitoring.md",
-      "docs/operations/stores.md"
-    ])
+    assert.deepStrictEqual(
+      [...new Set(files.map(documentOf))],
+      [
+        "docs/guides/tutorial.md",
+        "docs/how-to/bullmq.md",
+        "docs/how-to/heavy-work.md",
+        "docs/how-to/nextjs.md",
+        "docs/operations/deploying.md",
+        "docs/operations/monitoring.md",
+        "docs/operations/stores.md"
+      ]
+    )
   })
 
   it("no block uses declare in place of a value", () => {

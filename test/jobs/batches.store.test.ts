@@ -162,9 +162,13 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
         ...args: ReadonlyArray<unknown>
       ) => Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant>
       for (
-        const options of [{ maxJobs: 0 }, { maxJobs: 1.5 }, { maxJobs: Infinity }, { maxWait: "soon" }, {
-          maxWait: Infinity
-        }]
+        const options of [
+          { maxJobs: 0 },
+          { maxJobs: 1.5 },
+          { maxJobs: Infinity },
+          { maxWait: "soon" },
+          { maxWait: Infinity }
+        ]
       ) {
         const error = yield* Effect.flip(openLayer(untypedLayer(() => Effect.void, options)))
         assert.strictEqual(error.option, Object.keys(options)[0])

@@ -51,15 +51,18 @@ const slowBackend = (latency: { millis: number }) =>
 const stallingBackend = (stall: { replyDelayMillis: number; readonly store: Latch.Latch }) =>
   Layer.effect(
     Backend.Backend,
-    Effect.map(Backend.Backend, (backend) =>
-      interceptCommits({ ...backend, begin: Effect.andThen(stall.store.await, backend.begin) }, (_, commit) => {
-        const { replyDelayMillis } = stall
-        if (replyDelayMillis === 0) {
-          return commit
-        }
-        stall.replyDelayMillis = 0
-        return Effect.tap(commit, Effect.andThen(Effect.sleep(replyDelayMillis), stall.store.close))
-      }))
+    Effect.map(
+      Backend.Backend,
+      (backend) =>
+        interceptCommits({ ...backend, begin: Effect.andThen(stall.store.await, backend.begin) }, (_, commit) => {
+          const { replyDelayMillis } = stall
+          if (replyDelayMillis === 0) {
+            return commit
+          }
+          stall.replyDelayMillis = 0
+          return Effect.tap(commit, Effect.andThen(Effect.sleep(replyDelayMillis), stall.store.close))
+        })
+    )
   ).pipe(Layer.provide(MemoryBackend.layer))
 
 describe("due times", () => {

@@ -295,10 +295,10 @@ const parentFailureTests = ({ live }: Harness) => {
       yield* finishNext(Parents, data(4))
       assert.strictEqual((yield* acceptNow(Children))!.id, "s")
       const parentResults = yield* transact(Children.results("s", Parents))
-      assert.deepStrictEqual(parentResults.map(({ data, state }) => [state, data?.done]), [["finished", 4], [
-        "dead",
-        undefined
-      ]])
+      assert.deepStrictEqual(parentResults.map(({ data, state }) => [state, data?.done]), [
+        ["finished", 4],
+        ["dead", undefined]
+      ])
     })
   )
 }

@@ -137,11 +137,10 @@ jobsSuite("failure events and metrics", ({ live }) => {
         [seen.claimed.count, seen.finished.count, seen.failed.count, seen.dead.count],
         [5, 3, 2, 1]
       )
-      assert.deepStrictEqual([seen.run_millis.count, seen.waiting_millis.count, seen.oldest_age_millis.value], [
-        5,
-        5,
-        0
-      ])
+      assert.deepStrictEqual(
+        [seen.run_millis.count, seen.waiting_millis.count, seen.oldest_age_millis.value],
+        [5, 5, 0]
+      )
     })
   )
 

@@ -102,9 +102,12 @@ describe("the share of a concurrency key", () => {
   })
 
   for (
-    const [name, limits] of [["maxRunning", { maxRunning: 1 }], ["rate", {
-      rateLimit: { limit: 1, window: 100 }
-    }]] as const
+    const [name, limits] of [
+      ["maxRunning", { maxRunning: 1 }],
+      ["rate", {
+        rateLimit: { limit: 1, window: 100 }
+      }]
+    ] as const
   ) {
     test(`keys share the ${name} of their type equally`, function*() {
       const [work, runs] = [makeWork(limits), new Runs(() => 100)]

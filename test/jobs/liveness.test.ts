@@ -100,9 +100,11 @@ timed(
   0,
   Effect.gen(function*() {
     yield* add(1, 2)
-    const filters = [{ status: "dead" }, { where: () => Promise.resolve(false) }, {
-      where: () => Effect.succeed(false)
-    }]
+    const filters = [
+      { status: "dead" },
+      { where: () => Promise.resolve(false) },
+      { where: () => Effect.succeed(false) }
+    ]
     for (const options of filters) {
       const error = yield* Effect.flip(Work.removeAll(options as never))
       assert.deepInclude({ ...error }, { _tag: "InvalidOption", option: Object.keys(options)[0]! })

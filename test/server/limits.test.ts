@@ -44,9 +44,11 @@ const makeHandlers = (endless: Effect.Effect<never>, act: Effect.Effect<void> = 
     Busy.layerActions({ Act: (mode) => mode === "act" ? act : Effect.void }),
     Busy.layerLocked({
       Update: (mode) =>
-        Effect.succeed(DgenServer.update((state: number) =>
-          Effect.as(mode === "endless" ? endless : Effect.void, DgenServer.reply(state + 1, state + 1))
-        ))
+        Effect.succeed(
+          DgenServer.update((state: number) =>
+            Effect.as(mode === "endless" ? endless : Effect.void, DgenServer.reply(state + 1, state + 1))
+          )
+        )
     })
   )
 

@@ -20,11 +20,14 @@ const revokedProxy = () => {
 const throwingProxy = () =>
   new Proxy(
     {},
-    new Proxy({}, {
-      get: () => () => {
-        throw new Error("touched")
+    new Proxy(
+      {},
+      {
+        get: () => () => {
+          throw new Error("touched")
+        }
       }
-    })
+    )
   )
 
 const cyclicError = () => {

@@ -27,15 +27,16 @@ const wrap =
     return { schema: schema(inner.schema), value: value(inner.value), visible: inner.visible }
   }
 
-const pair = (
-  schema: (a: AnySchema, b: AnySchema, source: Source) => AnySchema,
-  value: (a: any, b: any, schema: any) => unknown
-) =>
-(source: Source): Sample => {
-  const [a, b] = [source.next(), source.next()]
-  const combined = schema(a.schema, b.schema, source)
-  return { schema: combined, value: value(a.value, b.value, combined), visible: [...a.visible, ...b.visible] }
-}
+const pair =
+  (
+    schema: (a: AnySchema, b: AnySchema, source: Source) => AnySchema,
+    value: (a: any, b: any, schema: any) => unknown
+  ) =>
+  (source: Source): Sample => {
+    const [a, b] = [source.next(), source.next()]
+    const combined = schema(a.schema, b.schema, source)
+    return { schema: combined, value: value(a.value, b.value, combined), visible: [...a.visible, ...b.visible] }
+  }
 
 /** Marks a schema that may move a secret to any position, so that none of its strings must stay visible. */
 const opaque = (make: (source: Source) => Sample) => (source: Source): Sample => ({ ...make(source), visible: [] })

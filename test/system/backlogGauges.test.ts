@@ -91,10 +91,13 @@ test(
     yield* Effect.andThen(Effect.provide(run, host), Effect.sleep("5 seconds"))
     assert.deepStrictEqual([yield* gauge("timer_lateness_millis"), yield* lateTimers], [0, []])
     yield* Effect.sleep("95 seconds")
-    assert.deepStrictEqual([yield* gauge("timer_lateness_millis"), yield* lateTimers], [90_000, [[
-      "Definition",
-      90_000
-    ]]])
+    assert.deepStrictEqual(
+      [yield* gauge("timer_lateness_millis"), yield* lateTimers],
+      [90_000, [[
+        "Definition",
+        90_000
+      ]]]
+    )
     yield* Effect.andThen(firing.open, Effect.sleep("10 seconds"))
     assert.deepStrictEqual([yield* gauge("timer_lateness_millis"), yield* lateTimers], [0, []])
   })

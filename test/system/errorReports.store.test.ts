@@ -239,9 +239,12 @@ storeSuite((name, backend) => {
           assert.strictEqual(detail.result?.defect, TEXT)
         }
       }).pipe(
-        reporting(["WorkflowDefect", { workflow: "Flow", key: "activity" }, TEXT], ["WorkflowDefect", {
-          key: "deferred"
-        }, TEXT])
+        reporting(
+          ["WorkflowDefect", { workflow: "Flow", key: "activity" }, TEXT],
+          ["WorkflowDefect", {
+            key: "deferred"
+          }, TEXT]
+        )
       )
     )
     test(

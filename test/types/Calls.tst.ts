@@ -255,9 +255,13 @@ describe("idempotency keys", () => {
     counter.call("Value", { idempotencyKey: "order-17" })
     counter.cast("Add", { by: 1 }, { idempotencyKey: "order-17" })
     counter.cast("Clear", undefined, { idempotencyKey: "order-17" })
-    counter.castAll([["Add", { by: 1 }, { idempotencyKey: "order-17" }], ["Clear", undefined, {
-      idempotencyKey: "order-18"
-    }], ["Clear"]])
+    counter.castAll([
+      ["Add", { by: 1 }, { idempotencyKey: "order-17" }],
+      ["Clear", undefined, {
+        idempotencyKey: "order-18"
+      }],
+      ["Clear"]
+    ])
     counter.castLater("Add", { by: 1 }, { delay: "1 minute", idempotencyKey: "order-17" })
     Counter.castTx("Add", { by: 1 }, { tuid: ["counter", 1], idempotencyKey: "order-17" })
     // @ts-expect-error Type 'number' is not assignable to type 'string'

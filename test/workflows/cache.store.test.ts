@@ -202,13 +202,16 @@ workflowSuite("costs", (test) => {
         yield* startFlow(rounds(count, round), options).pipe(Effect.provide(logs.layer), Effect.withTracer(tracer))
         yield* Effect.all([start(), playRounds(0, count), Flow.execute({ n: 1 })])
         const steps = (yield* Metric.snapshot).find(({ id }) => id === "effect_dgen_workflows_steps_total")
-        assert.deepStrictEqual({
-          stepSpans: spans.filter((name) => name.startsWith("step ")).length,
-          ownSpans: spans.filter((name) => name === "round").length,
-          lines: logs.count("a round"),
-          steps: (steps!.state as { readonly count: number }).count,
-          ownMetric: (yield* Metric.value(counter)).count
-        }, { stepSpans: count, ownSpans: count, lines: count, steps: count, ownMetric: count })
+        assert.deepStrictEqual(
+          {
+            stepSpans: spans.filter((name) => name.startsWith("step ")).length,
+            ownSpans: spans.filter((name) => name === "round").length,
+            lines: logs.count("a round"),
+            steps: (steps!.state as { readonly count: number }).count,
+            ownMetric: (yield* Metric.value(counter)).count
+          },
+          { stepSpans: count, ownSpans: count, lines: count, steps: count, ownMetric: count }
+        )
       }).pipe(Effect.provideServiceEffect(Metric.MetricRegistry, Effect.sync(() => new Map())))
   )
 

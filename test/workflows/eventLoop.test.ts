@@ -113,10 +113,11 @@ describe("the event loop of a workflow", () => {
   })
 
   it("delivers no event that follows a recorded one which nothing awaits", () => {
-    const run = start((wait) => both(wait("first", "call"), wait("last", "call")), [["first0", 1], ["removed0", 2], [
-      "last0",
-      3
-    ]])
+    const run = start((wait) => both(wait("first", "call"), wait("last", "call")), [
+      ["first0", 1],
+      ["removed0", 2],
+      ["last0", 3]
+    ])
     assert.deepStrictEqual([run.delivered, run.loop.marks.next?.id], [["first"], "removed0"])
   })
 

@@ -190,10 +190,10 @@ workflowSuite("finding by key, time and server", (test) => {
         assert.strictEqual(yield* keys({ ...range, limit }), "5432")
         assert.strictEqual(yield* keys({ ...range, limit, status: "failed", workflow: "Flow" }), "42")
       }
-      assert.deepStrictEqual([yield* keys({ startedAfter: times[5] }), yield* keys({ startedBefore: times[1] })], [
-        "65",
-        "0"
-      ])
+      assert.deepStrictEqual(
+        [yield* keys({ startedAfter: times[5] }), yield* keys({ startedBefore: times[1] })],
+        ["65", "0"]
+      )
       for (const options of [{ startedAfter: "soon" }, { startedAfter: 2, startedBefore: 1 }]) {
         assert.deepInclude(yield* Effect.flip(transact(workflows.list(options))), { option: "startedAfter" })
       }

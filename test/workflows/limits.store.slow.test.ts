@@ -52,8 +52,10 @@ const flaky = (work: Effect.Effect<void>, delay: number): Body =>
     name: "flaky",
     success: Schema.String,
     error: Schema.String,
-    execute: Effect.flatMap(Activity.CurrentAttempt, (attempt) =>
-      Effect.andThen(work, attempt < 2 ? Effect.fail("down") : Effect.succeed("done")))
+    execute: Effect.flatMap(
+      Activity.CurrentAttempt,
+      (attempt) => Effect.andThen(work, attempt < 2 ? Effect.fail("down") : Effect.succeed("done"))
+    )
   }).pipe(Activity.retry({ schedule: Schedule.spaced(delay) }))
 
 /**
@@ -260,10 +262,10 @@ workflowSuite("limits", (test) => {
   )
 
   for (
-    const limits of [{ rateLimit: ONCE_AN_HOUR }, {
-      concurrencyKey: byHundred,
-      rateLimitPerConcurrencyKey: ONCE_AN_HOUR
-    }]
+    const limits of [
+      { rateLimit: ONCE_AN_HOUR },
+      { concurrencyKey: byHundred, rateLimitPerConcurrencyKey: ONCE_AN_HOUR }
+    ]
   ) {
     test(
       `a rescue, a signal, a timer and an interrupt do not wait for ${Object.keys(limits).at(-1)}, and a start does`,
@@ -329,11 +331,10 @@ workflowSuite("limits", (test) => {
   )
 
   for (
-    const [change, next, peak] of [["raised", limited({ ...ONE_PER_KEY, maxRunningPerConcurrencyKey: 4 }), 4], [
-      "removed",
-      Flow,
-      8
-    ]] as const
+    const [change, next, peak] of [
+      ["raised", limited({ ...ONE_PER_KEY, maxRunningPerConcurrencyKey: 4 }), 4],
+      ["removed", Flow, 8]
+    ] as const
   ) {
     test(
       `the backlog of a key uses a limit that a deployment has ${change}`,

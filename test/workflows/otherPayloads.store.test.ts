@@ -187,10 +187,10 @@ workflowSuite("a key with another payload", (test) => {
           "ink"
         ])
         assert.isFalse((yield* Tenant.transact(DgenWorkflow.startTx(Ship, { id: "order", item: "pen" }))).started)
-        assert.deepStrictEqual([yield* Flow.execute({ n: 0 }), yield* Effect.flip(Flow.execute({ n: 1 }))], [
-          "outer",
-          "sold out"
-        ])
+        assert.deepStrictEqual(
+          [yield* Flow.execute({ n: 0 }), yield* Effect.flip(Flow.execute({ n: 1 }))],
+          ["outer", "sold out"]
+        )
       }).pipe(collectWarnings(lines))
       assert.deepStrictEqual([log, lines.length], [["ink"], 4])
       for (const line of lines) assert.match(line, /^(?!.*\b(ink|pen)\b).*differs in "item"/)

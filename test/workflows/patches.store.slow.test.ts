@@ -68,10 +68,10 @@ workflowSuite("patches", (test) => {
         for (const [n, sent] of ["mail", "mail", "fax", "fax", "fax", "mail"].entries()) {
           yield* Effect.all([signal("before", n), untilStatus("suspended", n), signal("after", n)])
           assert.strictEqual(yield* finish(n), sent)
-          assert.deepStrictEqual([logs[n], yield* patchMarkersOf(n)], [
-            n === 2 ? [sent, sent] : [sent],
-            sent === "mail" ? [sent] : []
-          ])
+          assert.deepStrictEqual(
+            [logs[n], yield* patchMarkersOf(n)],
+            [n === 2 ? [sent, sent] : [sent], sent === "mail" ? [sent] : []]
+          )
         }
       })
   )

@@ -145,11 +145,10 @@ for (const [failure, [answer, lastFailure]] of Object.entries(nonAnswers)) {
       const error = yield* errorAfter("15 minutes")
       assert.instanceOf(error, DgenWorkflow.NoAnswer)
       assert.match(error.message, lastFailure)
-      assert.deepStrictEqual([bank.count("send"), bank.count("find"), bank.count("compensate found receipt")], [
-        11,
-        1,
-        1
-      ])
+      assert.deepStrictEqual(
+        [bank.count("send"), bank.count("find"), bank.count("compensate found receipt")],
+        [11, 1, 1]
+      )
       assert.deepStrictEqual([[...bank.keys.send], [...bank.keys.find]], [[error.key], [error.key]])
     })
   )

@@ -55,8 +55,11 @@ const startSkewed = (millis: number) =>
     Effect.provideService(
       Effect.flatMap(startProcess(Layer.empty), ({ run }) => run(start())),
       Clock.Clock,
-      makeClock(() => clock.currentTimeMillisUnsafe() + millis, () => clock.monotonicTimeNanosUnsafe(), (time) =>
-        clock.sleep(time))
+      makeClock(
+        () => clock.currentTimeMillisUnsafe() + millis,
+        () => clock.monotonicTimeNanosUnsafe(),
+        (time) => clock.sleep(time)
+      )
     )
   )
 

@@ -200,10 +200,11 @@ Support.workflowSuite("the key in a continuation", (test) => {
   test(
     "a continuation has the execution's key with every outcome",
     Effect.gen(function*() {
-      const bodies = new Map<string, Effect.Effect<void, string>>([["a", Effect.void], ["b", Effect.fail("declined")], [
-        "c",
-        Effect.die("bug")
-      ]])
+      const bodies = new Map<string, Effect.Effect<void, string>>([
+        ["a", Effect.void],
+        ["b", Effect.fail("declined")],
+        ["c", Effect.die("bug")]
+      ])
       const worker = plain.Bill.toLayer(({ invoice }) => bodies.get(invoice) ?? Effect.sleep("1 day"))
       yield* startProcess(Layer.merge(plain.host, worker))
       yield* Effect.forEach(bodies.keys(), plain.start)

@@ -48,34 +48,35 @@ describe("streams in a browser", () =>
       const note = isSkipped ? " (nginx is not installed)" : ""
       // The last set-up includes the other two.
       const tier = name === "nginx with gzip" ? {} : NIGHTLY
-      live(`a browser behind ${name} receives each element at once, and resumes without a gap${note}`, () =>
-        Effect.gen(function*() {
-          const { post, url } = yield* startRooms()
-          const origin = directives === undefined ? url : yield* startNginx(folder, url, directives)
-          const browser = yield* Effect.acquireRelease(Effect.promise(startBrowser), (browser) =>
-            Effect.promise(() =>
-              browser.close()
-            ))
-          const tab = yield* Effect.promise(() =>
-            browser.newPage()
-          )
-          const seen = Effect.promise(() => tab.evaluate<Seen>("seen"))
-          yield* post("/say/a/old/0")
-          yield* Effect.promise(() => tab.goto(origin).then(() => tab.evaluate(SUBSCRIBE)))
-          yield* until(seen, ({ opened, rpc, view }) => opened === 2 && view.length === 1 && rpc.includes("null"))
+      live(
+        `a browser behind ${name} receives each element at once, and resumes without a gap${note}`,
+        () =>
+          Effect.gen(function*() {
+            const { post, url } = yield* startRooms()
+            const origin = directives === undefined ? url : yield* startNginx(folder, url, directives)
+            const browser = yield* Effect.acquireRelease(
+              Effect.promise(startBrowser),
+              (browser) => Effect.promise(() => browser.close())
+            )
+            const tab = yield* Effect.promise(() => browser.newPage())
+            const seen = Effect.promise(() => tab.evaluate<Seen>("seen"))
+            yield* post("/say/a/old/0")
+            yield* Effect.promise(() => tab.goto(origin).then(() => tab.evaluate(SUBSCRIBE)))
+            yield* until(seen, ({ opened, rpc, view }) => opened === 2 && view.length === 1 && rpc.includes("null"))
 
-          yield* Effect.forEach(["/end/a", "/say/a/missed/0"], post)
-          yield* until(seen, ({ log, view }) => log.length === 1 && view.length === 2)
-          yield* Effect.forEach(["/say/a/live/0", "/say/b/live/0"], post)
-          yield* until(seen, ({ log, rpc, view }) => log.length === 2 && view.length === 3 && rpc.includes("live"))
+            yield* Effect.forEach(["/end/a", "/say/a/missed/0"], post)
+            yield* until(seen, ({ log, view }) => log.length === 1 && view.length === 2)
+            yield* Effect.forEach(["/say/a/live/0", "/say/b/live/0"], post)
+            yield* until(seen, ({ log, rpc, view }) => log.length === 2 && view.length === 3 && rpc.includes("live"))
 
-          yield* Effect.forEach(["/end/a", "/say/a/last/0"], post)
-          const { log, opened, view } = yield* until(seen, ({ log, view }) => log.length >= 3 && view.length >= 4)
-          assert.deepStrictEqual({ log, opened, view }, {
-            log: ["missed", "live", "last"],
-            opened: 6,
-            view: ["old", "missed", "live", "last"]
-          })
-        }), tier)
+            yield* Effect.forEach(["/end/a", "/say/a/last/0"], post)
+            const { log, opened, view } = yield* until(seen, ({ log, view }) => log.length >= 3 && view.length >= 4)
+            assert.deepStrictEqual(
+              { log, opened, view },
+              { log: ["missed", "live", "last"], opened: 6, view: ["old", "missed", "live", "last"] }
+            )
+          }),
+        tier
+      )
     }
   }))

@@ -104,11 +104,10 @@ for (const transport of ["HTTP", "RPC"] as const) {
         assert.include(values.at(-1), { status: "reconnecting", value: "first" })
         network.gateway = undefined
         yield* passSeconds(10, 5)
-        assert.deepStrictEqual([values.at(-1)!.value, eventsOf(all), eventsOf(latest)], [
-          "missed",
-          ["first", "missed"],
-          ["missed"]
-        ])
+        assert.deepStrictEqual(
+          [values.at(-1)!.value, eventsOf(all), eventsOf(latest)],
+          ["missed", ["first", "missed"], ["missed"]]
+        )
         for (const updates of [values, all, latest]) {
           assert.deepStrictEqual(statuses(updates), ["connecting", "connected", "reconnecting", "connected"])
         }

@@ -57,10 +57,10 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
       Effect.gen(function*() {
         const long = "a".repeat(200)
         const withLength = yield* post("/small/echo/1", { json: long })
-        assert.deepStrictEqual([withLength.status, withLength.body], [
-          413,
-          { _tag: "PayloadTooLarge", server: "Account", tuid: "1", tag: "Echo", limitBytes: 100 }
-        ])
+        assert.deepStrictEqual(
+          [withLength.status, withLength.body],
+          [413, { _tag: "PayloadTooLarge", server: "Account", tuid: "1", tag: "Echo", limitBytes: 100 }]
+        )
         const chunk = `c8\r\n${long}\r\n`
         const unknown = yield* sendRaw(
           requestHead("/small/echo/1", JSON_TYPE, "Transfer-Encoding: chunked"),

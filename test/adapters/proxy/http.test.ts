@@ -42,10 +42,13 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
         assert.deepStrictEqual([overdrawn.status, overdrawn.body], [402, { _tag: "Overdrawn", balance: 100 }])
         yield* post("/accounts/freeze/errors")
         const frozen = yield* post("/accounts/withdraw/errors", { json: { amount: 1 } })
-        assert.deepStrictEqual([frozen.status, frozen.body], [409, {
-          _tag: "Frozen",
-          since: "2026-01-01T00:00:00.000Z"
-        }])
+        assert.deepStrictEqual(
+          [frozen.status, frozen.body],
+          [409, {
+            _tag: "Frozen",
+            since: "2026-01-01T00:00:00.000Z"
+          }]
+        )
       }))
   })
 
@@ -74,11 +77,10 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
     it.effect("an address that fails its schema or is not a valid tuid gets 400", () =>
       Effect.gen(function*() {
         const letters = yield* post("/quick/wait/abc")
-        assert.deepStrictEqual([letters.status, letters.body._tag, letters.body.server], [
-          400,
-          "InvalidTuid",
-          "Account"
-        ])
+        assert.deepStrictEqual(
+          [letters.status, letters.body._tag, letters.body.server],
+          [400, "InvalidTuid", "Account"]
+        )
         const long = yield* post(`/accounts/notes/${"a".repeat(2_100)}`)
         assert.deepStrictEqual([long.status, long.body._tag], [400, "InvalidTuid"])
       }))

@@ -63,10 +63,10 @@ layer(layerTestServer(), { excludeTestServices: true })("the OpenAPI document", 
       Effect.gen(function*() {
         const { body } = yield* post("/openapi.json", { method: "GET" })
         const { parameters, security } = body.paths["/quick/echo/{tuid}"].post
-        assert.deepStrictEqual([parameters.map((each: { readonly name: string }) => each.name), security], [
-          ["tuid"],
-          []
-        ])
+        assert.deepStrictEqual(
+          [parameters.map((each: { readonly name: string }) => each.name), security],
+          [["tuid"], []]
+        )
       }))
   })
 })

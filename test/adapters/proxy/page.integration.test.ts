@@ -63,12 +63,12 @@ describe("a definition in a browser", () => {
             const browser = await startBrowser()
             const tab = await browser.newPage()
             // The page is mocked on the server's origin. Its requests go over the network.
-            await tab.route(`${url}/page`, (route) =>
-              route.fulfill({ contentType: "text/html", body: `<script type="module">${code}</script>` }))
-            await tab.goto(`${url}/page`)
-            return tab.evaluate(() =>
-              (globalThis as any).result as Promise<unknown>
+            await tab.route(
+              `${url}/page`,
+              (route) => route.fulfill({ contentType: "text/html", body: `<script type="module">${code}</script>` })
             )
+            await tab.goto(`${url}/page`)
+            return tab.evaluate(() => (globalThis as any).result as Promise<unknown>)
           })
           assert.deepStrictEqual(result, {
             notes: ["from a page"],

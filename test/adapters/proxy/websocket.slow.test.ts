@@ -154,11 +154,15 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile WebSocket clien
     it.effect("no message is sent when a WebSocket closes in the middle of a frame", () =>
       Effect.gen(function*() {
         const whole = text(`${request("1", "Account.Put", { tuid: "cut", payload: { note: "a" } })}\n`)
-        yield* Effect.scoped(Effect.flatMap(open(), ({ socket }) =>
-          Effect.callback<void>((resume) =>
-            void socket.write(whole.subarray(0, whole.length - 5), () =>
-              resume(Effect.void))
-          )))
+        yield* Effect.scoped(
+          Effect.flatMap(
+            open(),
+            ({ socket }) =>
+              Effect.callback<void>((resume) =>
+                void socket.write(whole.subarray(0, whole.length - 5), () => resume(Effect.void))
+              )
+          )
+        )
         yield* assertOtherClientIsServed
         const account = yield* Account.client({ tuid: ["account", "cut"] })
         assert.isUndefined(yield* account.state)

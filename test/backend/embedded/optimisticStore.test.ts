@@ -142,20 +142,30 @@ describe("OptimisticStore", () => {
       ["a key inside the range that it read", [between("a", "c")], [put("b", "2")], "Conflict"],
       ["the exclusive end key of the range that it read", [between("a", "c")], [put("c", "2")], "success"],
       ["the first key of the range that it read", [between("a", "c")], [put("a", "2")], "Conflict"],
-      ["a range that contains the key that it read", [point("b")], [{
-        op: "clearRange" as const,
-        ...between("a", "c")
-      }], "Conflict"],
+      [
+        "a range that contains the key that it read",
+        [point("b")],
+        [{
+          op: "clearRange" as const,
+          ...between("a", "c")
+        }],
+        "Conflict"
+      ],
       [
         "a range that ends at the key that it read",
         [point("c")],
         [{ op: "clearRange" as const, ...between("a", "c") }],
         "success"
       ],
-      ["a range that overlaps the range that it read", [between("a", "c")], [{
-        op: "clearRange" as const,
-        ...between("b", "d")
-      }], "Conflict"],
+      [
+        "a range that overlaps the range that it read",
+        [between("a", "c")],
+        [{
+          op: "clearRange" as const,
+          ...between("b", "d")
+        }],
+        "Conflict"
+      ],
       ["the same value to the key that it read", [point("a")], [put("a", "1")], "Conflict"],
       ["a key that it read without declaring a read conflict", [], [put("a", "2")], "success"]
     ] as const

@@ -210,10 +210,10 @@ onFoundationDb(
           yield* Tenant.transact(Effect.all([
             Transaction.set(["v"], new Uint8Array(100_000)),
             Transaction.set(["k".repeat(9_933)], new Uint8Array(1)),
-            Transaction.setVersionstampedValue(["s"], [
-              Tuple.Versionstamp.incomplete(0),
-              new Uint8Array(99_981).fill(1)
-            ])
+            Transaction.setVersionstampedValue(
+              ["s"],
+              [Tuple.Versionstamp.incomplete(0), new Uint8Array(99_981).fill(1)]
+            )
           ]))
         }).pipe(Effect.provide(Tenant.layer(["limits"]).pipe(Layer.provide(layer)))))
 
@@ -256,8 +256,10 @@ onFoundationDb(
       if (findFoundationDb().fdbserver !== undefined) {
         it.live("reads, writes and new layers say that the FoundationDB database is locked", () =>
           Effect.gen(function*() {
-            const cluster = yield* Effect.acquireRelease(Effect.promise(() => startCluster()), ({ stop }) =>
-              Effect.sync(stop))
+            const cluster = yield* Effect.acquireRelease(
+              Effect.promise(() => startCluster()),
+              ({ stop }) => Effect.sync(stop)
+            )
             const context = yield* Layer.build(FoundationDbBackend.layer({ clusterFile: cluster.clusterFile }))
             const backend = Context.get(context, Backend.Backend)
             const key = `${Buffer.from(yield* backend.directory.open(["app"])).toString("latin1")}key`
@@ -267,8 +269,7 @@ onFoundationDb(
             yield* Effect.flip(write(backend, put(key, "")))
             const messages = [
               (yield* Effect.flip(write(backend, put(key, "")))).message,
-              (yield* Effect.flip(withDriver(backend, (driver) =>
-                get(driver, key)))).message,
+              (yield* Effect.flip(withDriver(backend, (driver) => get(driver, key)))).message,
               (yield* runChild(cluster.clusterFile, ["5 seconds"])).out
             ]
             for (const message of messages) assert.include(message, "the database is locked")
@@ -291,44 +292,46 @@ onFoundationDb(
             assert.isAbove(logs.count("the database is locked"), 0)
           }))
 
-        it.live("no message is lost or duplicated when the FoundationDB cluster is repeatedly killed", () =>
-          Effect.gen(function*() {
-            const cluster = yield* Effect.acquireRelease(
-              Effect.promise(() =>
-                startCluster()
-              ),
-              ({ stop }) => Effect.sync(stop)
-            )
-            yield* Effect.gen(function*() {
-              const server = yield* Ledger.start(ledger(), { tuid: ["Ledger"], restart: Schedule.forever }).pipe(
-                Effect.provide(ledgerActions())
+        it.live(
+          "no message is lost or duplicated when the FoundationDB cluster is repeatedly killed",
+          () =>
+            Effect.gen(function*() {
+              const cluster = yield* Effect.acquireRelease(
+                Effect.promise(() => startCluster()),
+                ({ stop }) => Effect.sync(stop)
               )
-              const items = Array.from({ length: 150 }, (_, i) => `item ${i}`)
-              let sent = 0
-              const sending = yield* Effect.forkChild(Effect.forEach(items, (item, i) =>
-                Effect.andThen(
-                  i % 2 === 0
-                    ? server.cast("Record", { item })
-                    : Effect.asVoid(server.call("Append", { item }, { timeout: "2 minutes" })),
-                  Effect.sync(() => void sent++)
-                ), { concurrency: 8, discard: true }))
-              for (const moment of [20, 60, 110]) {
-                yield* untilTrue(() => sent >= moment)
-                yield* Effect.promise(cluster.kill)
-                cluster.start()
-              }
-              yield* Fiber.join(sending)
-              const recorded = yield* server.call("Items", undefined, { timeout: "2 minutes" })
-              assert.deepStrictEqual([...recorded].sort(), [...items].sort())
-            }).pipe(
-              Effect.scoped,
-              Effect.provide(
-                Tenant.layer(["killed"]).pipe(
-                  Layer.provide(FoundationDbBackend.layer({ clusterFile: cluster.clusterFile }))
+              yield* Effect.gen(function*() {
+                const server = yield* Ledger.start(ledger(), { tuid: ["Ledger"], restart: Schedule.forever }).pipe(
+                  Effect.provide(ledgerActions())
+                )
+                const items = Array.from({ length: 150 }, (_, i) => `item ${i}`)
+                let sent = 0
+                const sending = yield* Effect.forkChild(Effect.forEach(items, (item, i) =>
+                  Effect.andThen(
+                    i % 2 === 0
+                      ? server.cast("Record", { item })
+                      : Effect.asVoid(server.call("Append", { item }, { timeout: "2 minutes" })),
+                    Effect.sync(() => void sent++)
+                  ), { concurrency: 8, discard: true }))
+                for (const moment of [20, 60, 110]) {
+                  yield* untilTrue(() => sent >= moment)
+                  yield* Effect.promise(cluster.kill)
+                  cluster.start()
+                }
+                yield* Fiber.join(sending)
+                const recorded = yield* server.call("Items", undefined, { timeout: "2 minutes" })
+                assert.deepStrictEqual([...recorded].sort(), [...items].sort())
+              }).pipe(
+                Effect.scoped,
+                Effect.provide(
+                  Tenant.layer(["killed"]).pipe(
+                    Layer.provide(FoundationDbBackend.layer({ clusterFile: cluster.clusterFile }))
+                  )
                 )
               )
-            )
-          }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))), 180_000)
+            }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))),
+          180_000
+        )
       }
     })
 )

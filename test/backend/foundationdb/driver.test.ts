@@ -53,8 +53,10 @@ describe("the FoundationDB driver", () => {
   it.live("a read that times out without a response fails with Unavailable, not with TransactionTooOld", () =>
     withFake((backend, fake) =>
       Effect.gen(function*() {
-        const now = yield* Effect.acquireRelease(Effect.sync(() => vi.spyOn(performance, "now")), (spy) =>
-          Effect.sync(() => spy.mockRestore()))
+        const now = yield* Effect.acquireRelease(
+          Effect.sync(() => vi.spyOn(performance, "now")),
+          (spy) => Effect.sync(() => spy.mockRestore())
+        )
         fake.onRead = () => {
           now.mockReturnValue(performance.now() + 10_000)
           return Promise.reject(fdbError(1031))
@@ -193,8 +195,10 @@ describe("the FoundationDB driver", () => {
         Effect.gen(function*() {
           const events: Array<string> = []
           fake.onCommit = () => Promise.reject(fdbError(1020))
-          const run = withDriver(backend, (driver) =>
-            commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] }))
+          const run = withDriver(
+            backend,
+            (driver) => commit(driver, [put("a", "1")], { watches: [recordingWatch(events)] })
+          )
           assert.strictEqual(yield* outcome(run), "Conflict")
           yield* idle
           assert.deepStrictEqual(events, [])

@@ -2,8 +2,8 @@
 /** Every setting of a PostgreSQL layer is used or rejected by name, and the settings of others change nothing. */
 import { assert, describe, it } from "@effect/vitest"
 import { Config, Context, Effect, Fiber, Layer, Redacted } from "effect"
-import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import type { Backend, BackendError } from "effect-dgen"
+import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { inspect } from "node:util"

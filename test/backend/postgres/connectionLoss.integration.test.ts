@@ -50,8 +50,10 @@ describe("PostgresBackend with translated messages", () => {
         let phase: "calm" | "armed" | "crashed" = "calm"
         proxy.onConnection((connection) => {
           let isCommitting = false
-          connection.onData("requests", (chunk) =>
-            void (isCommitting = chunk.includes("deposit") && chunk.includes("commit")))
+          connection.onData(
+            "requests",
+            (chunk) => void (isCommitting = chunk.includes("deposit") && chunk.includes("commit"))
+          )
           connection.onData("responses", (chunk) => {
             if (phase !== "armed" || !isCommitting) {
               return
@@ -69,9 +71,7 @@ describe("PostgresBackend with translated messages", () => {
         const balances = yield* Effect.all([
           deposit,
           Effect.andThen(
-            Effect.sync(() =>
-              phase = "armed"
-            ),
+            Effect.sync(() => phase = "armed"),
             deposit
           ),
           deposit

@@ -250,8 +250,10 @@ describe("the PostgreSQL driver", () => {
           fail: () => {},
           onCancel: undefined
         }
-        yield* withDriver(backend, (driver) =>
-          Effect.andThen(get(driver, key), commit(driver, [], { watches: [request] })))
+        yield* withDriver(
+          backend,
+          (driver) => Effect.andThen(get(driver, key), commit(driver, [], { watches: [request] }))
+        )
         return fired
       })
     live(

@@ -16,7 +16,8 @@ export const trackListeners = Effect.gen(function*() {
   return () =>
     addPartition.mock.calls.every(([partition], index) =>
       (addPartition.mock.contexts[index] as NotificationListener).isListening(partition)
-    ) && (arm.mock.contexts as Array<PartitionWatches>).every((watches) =>
+    ) &&
+    (arm.mock.contexts as Array<PartitionWatches>).every((watches) =>
       !watches.hasWatches || watches.currentVersion !== undefined
     )
 })

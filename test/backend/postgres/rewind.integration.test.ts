@@ -100,10 +100,11 @@ describe("hosts on a PostgreSQL server that changes", () => {
       proxy.resume()
       yield* notes.cast("Add", "new")
       yield* untilTrue(() => handled.includes("new"))
-      const isQuiet = Effect.flatMap(Effect.sync(queries), (count) =>
-        Effect.map(Effect.sleep(QUIET_MILLIS), () => queries() === count))
-      yield* until(isQuiet, (quiet) =>
-        quiet || queries() > MAX_QUERIES_UNTIL_IDLE)
+      const isQuiet = Effect.flatMap(
+        Effect.sync(queries),
+        (count) => Effect.map(Effect.sleep(QUIET_MILLIS), () => queries() === count)
+      )
+      yield* until(isQuiet, (quiet) => quiet || queries() > MAX_QUERIES_UNTIL_IDLE)
       assert.isAtMost(queries(), MAX_QUERIES_UNTIL_IDLE)
     }))
 

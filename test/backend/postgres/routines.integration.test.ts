@@ -32,8 +32,7 @@ const fromRoutines = (schema: string) =>
   `FROM pg_proc WHERE pronamespace = ${text(identifier(schema))}::regnamespace AND prosrc LIKE '%effect-dgen revision%'`
 
 /** Installs the routines of another release. Its `apply_commit` and `stage_call` count their calls in `other_calls`. */
-const installSql = (schema: string, revision: number) =>
-  `DO $install$ DECLARE r record; BEGIN
+const installSql = (schema: string, revision: number) => `DO $install$ DECLARE r record; BEGIN
     FOR r IN SELECT proname, pg_get_functiondef(oid) AS source ${fromRoutines(schema)} LOOP
       IF r.proname IN ('apply_commit', 'stage_call') THEN
         r.source := regexp_replace(r.source, 'BEGIN', 'BEGIN PERFORM nextval(''public.other_calls'');');

@@ -93,8 +93,11 @@ describe("a range that starts with dead rows", () => {
   it.live("an older snapshot still sees a key that a newer snapshot found deleted", () =>
     Effect.gen(function*() {
       const { firstKeys, hinted, other } = yield* withDeadRows()
-      const rows = yield* withDriver(hinted, (older) =>
-        Effect.andThen(Effect.all([get(older, "a"), write(other, clear("qz")), firstKeys]), range(older, "q", "r", 1)))
+      const rows = yield* withDriver(
+        hinted,
+        (older) =>
+          Effect.andThen(Effect.all([get(older, "a"), write(other, clear("qz")), firstKeys]), range(older, "q", "r", 1))
+      )
       assert.deepStrictEqual(rows, [["qz", ""]])
     }))
 

@@ -44,8 +44,10 @@ describe("eight processes on PostgreSQL", () => {
       const child = path.join(import.meta.dirname, "versionsChild.ts")
       yield* Effect.promise(() =>
         Promise.all(
-          Array.from({ length: PROCESSES }, () =>
-            promisify(execFile)(process.execPath, [child, server.url, schema, String(MESSAGES_PER_PROCESS)]))
+          Array.from(
+            { length: PROCESSES },
+            () => promisify(execFile)(process.execPath, [child, server.url, schema, String(MESSAGES_PER_PROCESS)])
+          )
         )
       )
       end.isDone = true

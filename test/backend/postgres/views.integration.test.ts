@@ -423,8 +423,8 @@ describe("the SQL views", () => {
       yield* run(
         `INSERT INTO effect_dgen.data SELECT p.value || '\\x14'::bytea || int4send(n), decode(repeat('00', 188), 'hex')
           FROM effect_dgen.data p, generate_series(1, 100000) n WHERE p.key = '\\xfe${
-          hex(Tuple.pack(["path", "shop"]))
-        }'; ANALYZE`
+            hex(Tuple.pack(["path", "shop"]))
+          }'; ANALYZE`
       )
       const after = yield* Tenant.transact(Admin.tenants.stats())
       assert.closeTo(after.sizeBytes!, 20_000_000, 3_000_000)

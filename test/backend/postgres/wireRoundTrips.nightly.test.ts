@@ -135,12 +135,12 @@ describe("round trips between processes on PostgreSQL", () => {
         const [first, ...all] = yield* Effect.provide(clients(17), caller!)
         yield* first!.call("Add")
         const assertCosts = Effect.fnUntraced(function*(servers: string, limit = 2) {
-          const counts = yield* Effect.forEach(all, (client) =>
-            count(Effect.map(client.call("Add"), (process) => assert.strictEqual(process, 0, servers))))
+          const counts = yield* Effect.forEach(
+            all,
+            (client) => count(Effect.map(client.call("Add"), (process) => assert.strictEqual(process, 0, servers)))
+          )
           assert.deepStrictEqual(
-            new Set(counts.map(({ commits }) =>
-              commits
-            )),
+            new Set(counts.map(({ commits }) => commits)),
             new Set([1]),
             servers
           )

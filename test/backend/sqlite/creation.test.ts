@@ -53,8 +53,10 @@ describe.skipIf(process.platform === "win32")("SqliteBackend file modes", () => 
     withBackend(
       filename,
       (backend) =>
-        Effect.map(write(backend, put("a", "1")), () =>
-          fs.readdirSync(folder).sort().map((name) => [name, fs.statSync(path.join(folder, name)).mode & 0o777]))
+        Effect.map(
+          write(backend, put("a", "1")),
+          () => fs.readdirSync(folder).sort().map((name) => [name, fs.statSync(path.join(folder, name)).mode & 0o777])
+        )
     )
 
   const allWith = (mode: number) => ["app.db", "app.db-shm", "app.db-version", "app.db-wal"].map((name) => [name, mode])

@@ -168,8 +168,10 @@ const KEYS = 200
 const makeClosedDatabase = (name: string) =>
   Effect.gen(function*() {
     const filename = makeDatabasePath(name)
-    yield* withBackend(filename, (backend) =>
-      write(backend, ...Array.from({ length: KEYS }, (_, i) => put(keyAt(i), valueAt(i)))))
+    yield* withBackend(
+      filename,
+      (backend) => write(backend, ...Array.from({ length: KEYS }, (_, i) => put(keyAt(i), valueAt(i))))
+    )
     return filename
   })
 

@@ -189,10 +189,12 @@ describe("SqliteBackend errors", () => {
       yield* withBackend(filename, (backend) => write(backend, put("a", "1".repeat(50_000))))
       const file = fs.readFileSync(filename)
       for (
-        const [bytes, tag] of [[50, "ForeignDatabase"], [100, "Corrupt"], [4096, "Corrupt"], [
-          20_000,
-          "Corrupt"
-        ]] as const
+        const [bytes, tag] of [
+          [50, "ForeignDatabase"],
+          [100, "Corrupt"],
+          [4096, "Corrupt"],
+          [20_000, "Corrupt"]
+        ] as const
       ) {
         fs.writeFileSync(path.join(dir, "app.db"), file.subarray(0, bytes))
         yield* assertOpenFails(filename, tag, /backup|not a SQLite database/)

@@ -111,8 +111,10 @@ describe("SqliteBackend transactions during external commits", () => {
     const first = yield* start(write(other, put("a", "2")))
     const copy = (from: string, to: string, reads: ReadonlyArray<Backend.KeyRange>) =>
       outcome(
-        withDriver(local, (driver) =>
-          Effect.flatMap(get(driver, from), (value) => commit(driver, [put(to, `${value}+`)], { reads })))
+        withDriver(
+          local,
+          (driver) => Effect.flatMap(get(driver, from), (value) => commit(driver, [put(to, `${value}+`)], { reads }))
+        )
       )
     const outcomes = yield* Effect.all([copy("a", "b", [point("a")]), copy("b", "x", []), copy("c", "y", [])], {
       concurrency: "unbounded"

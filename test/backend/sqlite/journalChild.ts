@@ -41,10 +41,10 @@ class ReportingSet extends Set<string> {
 const [filename, consumeK] = process.argv.slice(2)
 if (process.argv[1]?.endsWith("journalChild.ts")) {
   await Effect.runPromise(
-    serve({ ...makeObservations(), inLockedHandler: new ReportingSet() }, {
-      consumeK: Number(consumeK),
-      lockTimeout: "2 seconds"
-    }).pipe(
+    serve(
+      { ...makeObservations(), inLockedHandler: new ReportingSet() },
+      { consumeK: Number(consumeK), lockTimeout: "2 seconds" }
+    ).pipe(
       Effect.provide(SqliteBackend.layer({ filename: filename! })),
       Effect.provide(Logger.layer([])),
       Effect.scoped

@@ -76,8 +76,10 @@ const writeSequentially = (backend: Backend.Backend["Service"]) =>
     performance.now = () => now
     for (let i = 0; i < Number(commits); i++, now += 0.2) {
       yield* awaitRestart(i)
-      yield* withDriver(backend, (driver) =>
-        Effect.andThen(get(driver, "a"), commit(driver, [put(keyAt(i), valueAt(i))])))
+      yield* withDriver(
+        backend,
+        (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(keyAt(i), valueAt(i))]))
+      )
       acknowledge(i + 1)
     }
   })

@@ -105,11 +105,10 @@ describe("SqliteBackend WAL syncs", () => {
               yield* untilTrue(() => readFromFile(filename, "b") === "1")
               assert.strictEqual(readFromFile(filename, "a"), "1")
               assert.strictEqual(yield* withDriver(backend, (driver) => get(driver, "b")), "1")
-              assert.deepStrictEqual([first.pollUnsafe(), second.pollUnsafe(), syncs.started], [
-                undefined,
-                undefined,
-                1
-              ])
+              assert.deepStrictEqual(
+                [first.pollUnsafe(), second.pollUnsafe(), syncs.started],
+                [undefined, undefined, 1]
+              )
               yield* syncs.releaseNext
               yield* Fiber.join(first)
               yield* syncs.awaitStarted(2)

@@ -178,10 +178,12 @@ describe("idempotency fingerprints", () => {
     ],
     "an unknown property": [Schema.Struct({ n: Schema.Int }), { n: 1 }, { n: 1, extra: 1 }, { n: 2 }],
     "a set that is sent as an array": [SetFromArray, ["a", "b"], ["b", "a", "b"], ["a"]],
-    "a class with private fields": [Wallet, { money: 1, tags: ["a", "b"] }, { money: 1, tags: ["b", "a"] }, {
-      money: 2,
-      tags: ["a", "b"]
-    }],
+    "a class with private fields": [
+      Wallet,
+      { money: 1, tags: ["a", "b"] },
+      { money: 1, tags: ["b", "a"] },
+      { money: 2, tags: ["a", "b"] }
+    ],
     "a class that only its parent can encode": [Wrapped, 1, 1, 2],
     "a subclass of Array": [subclass(Array), "a", "a", "b"],
     "a subclass of Map": [subclass(Map), "a", "a", "b"],

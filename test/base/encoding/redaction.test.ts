@@ -82,10 +82,10 @@ describe("schema redaction", () => {
     })
   }))
   for (
-    const [label, inner] of [["a check includes it in its message", leakingCheck], [
-      "a transformation includes it in an exception",
-      throwing
-    ]] as const
+    const [label, inner] of [
+      ["a check includes it in its message", leakingCheck],
+      ["a transformation includes it in an exception", throwing]
+    ] as const
   ) {
     it(`schema errors hide a secret when ${label}`, () => {
       const schema = Schema.Struct({ card: Schema.Redacted(inner), n: Schema.Int })

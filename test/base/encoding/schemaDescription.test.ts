@@ -65,9 +65,11 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
   "a number": [Schema.Number, [1.5, "NaN"], [["1", ""]]],
   "a bounded integer": [Schema.Int.check(Schema.isInt32()), [1], [[1.5, ""], [2 ** 40, ""], ["NaN", ""]]],
   "a pattern": [Schema.String.check(Schema.isPattern(/^a+$/i), Schema.isMinLength(2)), ["aA"], [["a", ""], ["bb", ""]]],
-  "a brand": [Schema.String.check(Schema.isUUID()).pipe(Schema.brand("Id")), ["3f2b8c1e-7a4d-4e9b-8c55-0d6f1a2b3c4d"], [
-    ["1", ""]
-  ]],
+  "a brand": [
+    Schema.String.check(Schema.isUUID()).pipe(Schema.brand("Id")),
+    ["3f2b8c1e-7a4d-4e9b-8c55-0d6f1a2b3c4d"],
+    [["1", ""]]
+  ],
   "a tagged union": [Shape, [{ _tag: "Square", side: 1 }], [[{ _tag: "Circle", radius: "" }, "radius"], [{}, ""]]],
   "literals": [Schema.Literals(["a", 1, 2n]), ["a", 1, "2"], [["b", ""]]],
   "an enum": [Schema.Enum({ A: "a", B: 2 }), ["a", 2], [["A", ""]]],
@@ -77,16 +79,21 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
   "a record": [Schema.Record(Schema.String, Schema.Int), [{}, { a: 1 }], [[{ a: "" }, "a"]]],
   "a record with numeric keys": [Schema.Record(Schema.Int, Schema.Int), [{ 1: 1 }], [[{ 1: "" }, "1"]]],
   "a record with transformed keys": [Schema.Record(Schema.Trim, Schema.Int), [{ " a": 1 }], [[{ a: "" }, "a"]]],
-  "a recursive schema": [Tree, [{ size: 1, children: [{ size: 2, children: [] }] }], [
-    [{ size: 1, children: [{ size: 2, children: [{ size: 0.5, children: [] }] }] }, "children.0.children.0.size"]
-  ]],
-  "an infinitely expanding schema": [infiniteSchema(), [{ left: null, right: null, size: 1 }], [
-    [{ left: null, right: { left: null, right: null, size: "" }, size: 1 }, "right.size"]
-  ]],
-  "a class": [Person, [{ name: "a", born: DAY }], [[{ name: "", born: DAY }, "name"], [
-    { name: "a", born: "x" },
-    "born"
-  ]]],
+  "a recursive schema": [
+    Tree,
+    [{ size: 1, children: [{ size: 2, children: [] }] }],
+    [[{ size: 1, children: [{ size: 2, children: [{ size: 0.5, children: [] }] }] }, "children.0.children.0.size"]]
+  ],
+  "an infinitely expanding schema": [
+    infiniteSchema(),
+    [{ left: null, right: null, size: 1 }],
+    [[{ left: null, right: { left: null, right: null, size: "" }, size: 1 }, "right.size"]]
+  ],
+  "a class": [
+    Person,
+    [{ name: "a", born: DAY }],
+    [[{ name: "", born: DAY }, "name"], [{ name: "a", born: "x" }, "born"]]
+  ],
   "a declared type": [Money, [1], [[1.5, ""]]],
   "a bounded date": [Schema.Date.check(Schema.isGreaterThanDate(new Date(1))), [DAY], [["1960-01-01", ""], ["x", ""]]],
   "a DateTime": [Schema.DateTimeUtc, [DAY], [["soon", ""], [1, ""]]],
@@ -97,16 +104,18 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
   "an Option": [Schema.Option(Schema.Int), [{ _tag: "Some", value: 1 }], [[{ _tag: "Some", value: "" }, "value"]]],
   "an Option from null": [Schema.OptionFromNullOr(Schema.FiniteFromString), [null, "1"], [["x", ""]]],
   "a HashMap": [Schema.HashMap(Schema.String, Schema.Int), [[["a", 1]]], [[[["a", ""]], "0.1"]]],
-  "a number in a string": [Schema.FiniteFromString.check(Schema.isGreaterThan(0)), ["1"], [["0", ""], ["x", ""], [
-    1,
-    ""
-  ]]],
+  "a number in a string": [
+    Schema.FiniteFromString.check(Schema.isGreaterThan(0)),
+    ["1"],
+    [["0", ""], ["x", ""], [1, ""]]
+  ],
   "a chain of transformations": [Schema.Trim.pipe(Schema.decodeTo(Schema.NonEmptyString)), [" a"], [[" ", ""]]],
   "a date in a string": [Schema.DateTimeUtcFromString, [DAY], [["soon", ""]]],
-  "JSON in a string": [Schema.fromJsonString(Tree), [`{"size":1,"children":[]}`], [["{", ""], [
-    `{"size":1}`,
-    "children"
-  ]]],
+  "JSON in a string": [
+    Schema.fromJsonString(Tree),
+    [`{"size":1,"children":[]}`],
+    [["{", ""], [`{"size":1}`, "children"]]
+  ],
   "a default": [
     Schema.Struct({ n: Schema.Int.pipe(Schema.withDecodingDefaultKey(Effect.succeed(1))) }),
     [{}, { n: 2 }],
@@ -123,10 +132,14 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
     [{ n: "x", id: 1 }],
     [[{ n: 1 }, "id"], [{ id: 1 }, "n"]]
   ],
-  "renamed keys": [Schema.Struct({ aB: Schema.Int }).pipe(Schema.encodeKeys({ aB: "a_b" })), [{ a_b: 1 }], [[
-    {},
-    "a_b"
-  ]]],
+  "renamed keys": [
+    Schema.Struct({ aB: Schema.Int }).pipe(Schema.encodeKeys({ aB: "a_b" })),
+    [{ a_b: 1 }],
+    [[
+      {},
+      "a_b"
+    ]]
+  ],
   "a redacted value": [Schema.Redacted(Schema.NonEmptyString), ["a"], [["", ""], [1, ""]]],
   "a value that becomes redacted": [Schema.RedactedFromValue(Schema.Int), [1], [["", ""]]],
   "any JSON": [Schema.Struct({ a: Schema.Unknown, b: Schema.Json }), [{ a: [1], b: null }], [[{ a: 1 }, "b"]]],

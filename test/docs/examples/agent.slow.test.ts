@@ -68,11 +68,10 @@ test(
     assert.isBelow(left, before)
     assert.isBelow(atStop.length, atStop.join("").split(" ").length / 2)
     yield* Effect.sleep("12 minutes")
-    assert.deepStrictEqual([yield* transcript, yield* batches, yield* tokensLeft], [
-      ["hello", atStop.join(""), "Stopped."],
-      [],
-      left
-    ])
+    assert.deepStrictEqual(
+      [yield* transcript, yield* batches, yield* tokensLeft],
+      [["hello", atStop.join(""), "Stopped."], [], left]
+    )
   })
 )
 

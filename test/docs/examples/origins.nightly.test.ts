@@ -70,8 +70,7 @@ browserTest(
       payload: { tuid: "acme" },
       headers: []
     }
-    const subscribe = (length: number) =>
-      `new Promise((resolve) => {
+    const subscribe = (length: number) => `new Promise((resolve) => {
         const socket = new WebSocket("${url}/rpc")
         socket.onopen = () => socket.send('${JSON.stringify(request)}'.padEnd(${length}))
         socket.onmessage = socket.onclose = ({ data }) => resolve(data ?? "closed")

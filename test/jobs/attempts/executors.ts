@@ -35,17 +35,18 @@ export type MakeExecutor = (name: string, work: Work) => Executor
 /** Few heartbeats keep long runs of the clock cheap. */
 const leaseTimeout = "10 minutes"
 
-const jobExecutor = (
-  worker: (Type: Jobs.JobType<typeof Receipt.Type>, work: Work) => Layer.Layer<never, unknown, Tenant.Tenant>
-): MakeExecutor =>
-(name, work) => {
-  const Type = Jobs.make(name, { data: Receipt, leaseTimeout, maxAttempts: work.maxAttempts, retry: work.retry })
-  return {
-    start: Effect.suspend(() => openLayer(worker(Type, work))),
-    add: transact(Type.add(1, { id: "none" })),
-    status: Effect.map(transact(Type.list()), ({ items }) => items[0]!)
+const jobExecutor =
+  (
+    worker: (Type: Jobs.JobType<typeof Receipt.Type>, work: Work) => Layer.Layer<never, unknown, Tenant.Tenant>
+  ): MakeExecutor =>
+  (name, work) => {
+    const Type = Jobs.make(name, { data: Receipt, leaseTimeout, maxAttempts: work.maxAttempts, retry: work.retry })
+    return {
+      start: Effect.suspend(() => openLayer(worker(Type, work))),
+      add: transact(Type.add(1, { id: "none" })),
+      status: Effect.map(transact(Type.list()), ({ items }) => items[0]!)
+    }
   }
-}
 
 const toFinalData = Effect.map((value: typeof Receipt.Type) => value === undefined ? undefined : Jobs.finalData(value))
 

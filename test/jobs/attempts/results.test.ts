@@ -83,12 +83,11 @@ jobsSuite("results", ({ timed }) => {
           yield* Effect.provide(openLayer(layer), Logger.layer([logger]))
           yield* Effect.andThen(transact(Work.add(1, input)), pass("5 seconds"))
           const { items: [job] } = yield* transact(Work.list())
-          assert.deepStrictEqual([job!.state, yield* transact(Work.getData(1)), runs, lines.length], [
-            state,
-            input,
-            1,
-            1
-          ], name)
+          assert.deepStrictEqual(
+            [job!.state, yield* transact(Work.getData(1)), runs, lines.length],
+            [state, input, 1, 1],
+            name
+          )
           assert.include(job!.error, "Jobs.finalData(data)", name)
         }),
         { discard: true }

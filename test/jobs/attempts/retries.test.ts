@@ -164,9 +164,10 @@ jobsSuite("retries", ({ timed }) => {
     Effect.gen(function*() {
       const delays = [-5, Number(new Headers().get("retry-after")), Number.NaN, Infinity, 3_000, 3_000]
       const script = delays.map((delay) => ({ error: new Jobs.RetryAfter({ delay }) }))
-      const limits = [{ retry: Schedule.spaced(100), maxAttempts: 6 }, {
-        retry: Schedule.upTo(Schedule.spaced(100), { times: 5 })
-      }]
+      const limits = [
+        { retry: Schedule.spaced(100), maxAttempts: 6 },
+        { retry: Schedule.upTo(Schedule.spaced(100), { times: 5 }) }
+      ]
       for (const [i, options] of limits.entries()) {
         const { handler, starts } = scripted(script)
         assert.strictEqual((yield* runFor(worker(`work${i}`, { ...options, handler }), 10_000)).state, "dead")

@@ -84,9 +84,11 @@ storeSuite((name, backend) =>
     test(
       "the server receives the value or the error of each durable action, in order",
       Effect.gen(function*() {
-        yield* openLayer(host((tool, { id }) =>
-          tool === "fails" ? Effect.fail("refused") : Effect.succeed(tool === "invalid" ? 7 as any : `${tool} ${id}`)
-        ))
+        yield* openLayer(
+          host((tool, { id }) =>
+            tool === "fails" ? Effect.fail("refused") : Effect.succeed(tool === "invalid" ? 7 as any : `${tool} ${id}`)
+          )
+        )
         const agent = yield* client
         yield* agent.call("Run", ["first", "fails", "invalid", "last"])
         yield* agent.call("Ping")
@@ -102,9 +104,7 @@ storeSuite((name, backend) =>
       "a requeued durable action ends again, and removing a dead one sends nothing",
       Effect.gen(function*() {
         let isBroken = true
-        yield* openLayer(host((tool) =>
-          isBroken ? Effect.fail("refused") : Effect.succeed(tool)
-        ))
+        yield* openLayer(host((tool) => isBroken ? Effect.fail("refused") : Effect.succeed(tool)))
         const agent = yield* client
         yield* agent.call("Run", ["a", "b"])
         yield* logOfLength(2)

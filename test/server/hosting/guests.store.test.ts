@@ -331,12 +331,10 @@ storeSuite((name, backend) => {
         yield* untilQueued(book, 0)
         assert.strictEqual(yield* shout, "host")
         yield* idle
-        assert.deepStrictEqual([runs, announced, yield* linesOf(book), logs.lines], [
-          ["1"],
-          ["1"],
-          ["1", "1 again"],
-          []
-        ])
+        assert.deepStrictEqual(
+          [runs, announced, yield* linesOf(book), logs.lines],
+          [["1"], ["1"], ["1", "1 again"], []]
+        )
       })
     )
 

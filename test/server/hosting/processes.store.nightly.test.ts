@@ -51,12 +51,13 @@ const makePlacementWaiter = Effect.gen(function*() {
   let before = ""
   return (hosts: ReadonlyArray<{ readonly pid: number }>) =>
     Effect.gen(function*() {
-      const replies = yield* Effect.forEach(servers, (server) =>
-        server.call("Identify", { timeout: "90 seconds" }), unbounded)
+      const replies = yield* Effect.forEach(
+        servers,
+        (server) => server.call("Identify", { timeout: "90 seconds" }),
+        unbounded
+      )
       assert.deepStrictEqual(
-        new Set(replies.map(({ count }) =>
-          count
-        )),
+        new Set(replies.map(({ count }) => count)),
         new Set([++rounds])
       )
       const pids = replies.map(({ pid }) => pid)

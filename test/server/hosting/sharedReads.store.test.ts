@@ -108,10 +108,11 @@ const mutator = Mutator.behaviour({
         const n = (numbers as Array<number>).pop()!
         yield* Transaction.get([n])
         if (forwards) {
-          const call: Effect.Effect<any, unknown, Transaction.Transaction> = mutator.callTx("Change", {
-            numbers: [n],
-            forwards: false
-          }, { tuid: ["callee"] })
+          const call: Effect.Effect<any, unknown, Transaction.Transaction> = mutator.callTx(
+            "Change",
+            { numbers: [n], forwards: false },
+            { tuid: ["callee"] }
+          )
           return DgenServer.reply(yield* Effect.orDie(call), state)
         }
         const count = state.count + 1
@@ -147,10 +148,11 @@ storeSuite((name, backend) => {
           const { count } = (yield* client.state)!
           yield* Tenant.transact(Effect.forEach(Array(MESSAGES).keys(), (n) => {
             const id = `queued ${n}`
-            return Entity.castTx("Cast", { step, id }, {
-              tuid: [0],
-              ...step === "key" ? { idempotencyKey: `cast ${id}` } : {}
-            })
+            return Entity.castTx(
+              "Cast",
+              { step, id },
+              { tuid: [0], ...step === "key" ? { idempotencyKey: `cast ${id}` } : {} }
+            )
           }))
           yield* until(client.state, (state) => state!.count === count + MESSAGES)
           assert.isAtMost(Math.max(...link.roundTrips), MAX_ROUND_TRIPS)
@@ -307,11 +309,14 @@ storeSuite((name, backend) => {
               metrics.flatMap(({ id, state }) =>
                 id === name && "count" in state && state.count > 0 ? [state.count] : []
               )
-            assert.deepStrictEqual([countOf("effect_dgen_handler_millis"), countOf("effect_dgen_messages_total")], [[
-              10
-            ], [
-              10
-            ]])
+            assert.deepStrictEqual(
+              [countOf("effect_dgen_handler_millis"), countOf("effect_dgen_messages_total")],
+              [[
+                10
+              ], [
+                10
+              ]]
+            )
             assert.strictEqual((yield* Metric.value(reads)).count, 0)
           })
         )

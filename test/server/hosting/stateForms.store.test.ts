@@ -138,11 +138,12 @@ storeSuite((store, backend) => {
           yield* Effect.forkScoped(Stream.runForEach(changes, (state) => Effect.sync(() => seen.push(state))))
           const kept = { id: "k", note: "unknown" }
           yield* newer.set({ items: [kept], extra: 7 })
-          const steps = [["k\0", "small", "packed"], ["j", "still", "packed"], ["l", "x".repeat(length), "split"], [
-            "m",
-            "",
-            "split"
-          ]] as const
+          const steps = [
+            ["k\0", "small", "packed"],
+            ["j", "still", "packed"],
+            ["l", "x".repeat(length), "split"],
+            ["m", "", "split"]
+          ] as const
           for (const [id, text, form] of steps) {
             yield* inOld(older.set({ text, items: items(id, "k") }))
             yield* assertForm(form)

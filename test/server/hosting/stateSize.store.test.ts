@@ -146,10 +146,14 @@ storeSuite((name, backend) => {
       "a message that adds a second item with the same id is dead-lettered at once",
       Effect.gen(function*() {
         const server = yield* host
-        yield* server.castAll([["GrowLater", { count: 1, bytes: 1 }], ["Repeat"], ["GrowLater", {
-          count: 1,
-          bytes: 1
-        }]])
+        yield* server.castAll([
+          ["GrowLater", { count: 1, bytes: 1 }],
+          ["Repeat"],
+          ["GrowLater", {
+            count: 1,
+            bytes: 1
+          }]
+        ])
         assert.deepInclude(yield* atOnce(drained), { deadLetters: 1 })
         assert.lengthOf((yield* server.state)!.items, 2)
       })
@@ -330,9 +334,13 @@ storeSuite((name, backend) => {
           cursor = page.cursor
         } while (cursor !== undefined)
         assert.strictEqual(text, "x".repeat(50_000))
-        const invalid = [{ path: ["items", "length"] }, { path: ["toString"] }, { path: "items" }, { cursor: "x" }, {
-          limit: 0
-        }]
+        const invalid = [
+          { path: ["items", "length"] },
+          { path: ["toString"] },
+          { path: "items" },
+          { cursor: "x" },
+          { limit: 0 }
+        ]
         for (const options of invalid) {
           assert.deepInclude(yield* Effect.flip(part(options as never)), { option: Object.keys(options)[0]! })
         }

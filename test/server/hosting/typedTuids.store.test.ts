@@ -137,17 +137,17 @@ storeSuite((name, backend) => {
     gen("list, find and purge take typed prefixes and return decoded tuids", function*() {
       const { behaviour, host } = makeOrders()
       yield* host
-      const tuids: Array<typeof tuid> = [tuid, [ada, DateTime.add(day, { days: 1 }), 2n ** 70n, 1], [
-        Customer.make("bob"),
-        day,
-        0n,
-        1
-      ]]
+      const tuids: Array<typeof tuid> = [
+        tuid,
+        [ada, DateTime.add(day, { days: 1 }), 2n ** 70n, 1],
+        [Customer.make("bob"), day, 0n, 1]
+      ]
       yield* transact(Effect.forEach(tuids, (tuid) => behaviour.callTx("Add", { tuid })))
       const list = (prefix: TuidPrefix<typeof tuid>) => Stream.runCollect(Order.listAll({ prefix, limit: 1 }))
-      assert.deepStrictEqual([yield* list([ada]), yield* list([ada, day]), yield* list(tuid)], [tuids.slice(0, 2), [
-        tuid
-      ], [tuid]])
+      assert.deepStrictEqual(
+        [yield* list([ada]), yield* list([ada, day]), yield* list(tuid)],
+        [tuids.slice(0, 2), [tuid], [tuid]]
+      )
       assert.deepStrictEqual((yield* transact(Order.find("all"))).items.map((entry) => entry.tuid), tuids)
       for (const prefix of [[42], [ada, 86_400_000], [...tuid, 8], [], "ada"] as Array<never>) {
         assert.deepInclude(yield* Effect.flip(Order.purge({ prefix })), { _tag: "InvalidOption", option: "prefix" })

@@ -178,9 +178,10 @@ describe("a HashMap as components", () => {
     Effect.gen(function*() {
       const merge = (mine: ComponentMap) =>
         makeCodec(ComponentMap).merge(makeMap({ a: 1, b: 1 }), mine, makeMap({ a: 2, b: 1, c: 1 }))
-      assert.deepStrictEqual([...Option.getOrThrow(yield* merge(makeMap({ a: 1, d: 1 })))], [
-        ...makeMap({ a: 2, c: 1, d: 1 })
-      ])
+      assert.deepStrictEqual(
+        [...Option.getOrThrow(yield* merge(makeMap({ a: 1, d: 1 })))],
+        [...makeMap({ a: 2, c: 1, d: 1 })]
+      )
       assert.isTrue(Option.isNone(yield* merge(makeMap({ b: 1 }))))
     }))
 

@@ -43,26 +43,36 @@ const testConflicts = (title: string, mine: Partial<State>, fresh: Partial<State
   it.effect(title, () => Effect.map(merge(mine, fresh), (merged) => assert.isTrue(Option.isNone(merged))))
 
 describe("compatible changes", () => {
-  testMerges("a merge keeps the stored change when the local state is unchanged", {}, { title: "fresh" }, {
-    title: "fresh"
-  })
-  testMerges("a merge keeps the local change when the stored state is unchanged", { title: "mine" }, {}, {
-    title: "mine"
-  })
-  testMerges("changes to different fields are merged", { title: "mine" }, { note: "fresh" }, {
-    title: "mine",
-    note: "fresh"
-  })
-  testMerges("changes to different fields of a class are merged", { position: new Position({ x: 5, y: 1 }) }, {
-    position: new Position({ x: 1, y: 6 })
-  }, {
-    position: new Position({ x: 5, y: 6 })
-  })
-  testMerges("changes to different record entries, including a removal, are merged", { counts: { b: 2, c: 3 } }, {
-    counts: { a: 1, b: 9 }
-  }, {
-    counts: { b: 9, c: 3 }
-  })
+  testMerges(
+    "a merge keeps the stored change when the local state is unchanged",
+    {},
+    { title: "fresh" },
+    { title: "fresh" }
+  )
+  testMerges(
+    "a merge keeps the local change when the stored state is unchanged",
+    { title: "mine" },
+    {},
+    { title: "mine" }
+  )
+  testMerges(
+    "changes to different fields are merged",
+    { title: "mine" },
+    { note: "fresh" },
+    { title: "mine", note: "fresh" }
+  )
+  testMerges(
+    "changes to different fields of a class are merged",
+    { position: new Position({ x: 5, y: 1 }) },
+    { position: new Position({ x: 1, y: 6 }) },
+    { position: new Position({ x: 5, y: 6 }) }
+  )
+  testMerges(
+    "changes to different record entries, including a removal, are merged",
+    { counts: { b: 2, c: 3 } },
+    { counts: { a: 1, b: 9 } },
+    { counts: { b: 9, c: 3 } }
+  )
   testMerges(
     "changes to different list items are merged",
     { items: [{ id: "one", n: 10 }, base.items[1]!, base.items[2]!] },
@@ -75,11 +85,12 @@ describe("compatible changes", () => {
     { items: [base.items[2]!, base.items[0]!, base.items[1]!] },
     { items: [base.items[2]!, { id: "one", n: 10 }, base.items[1]!] }
   )
-  testMerges("a change to an item is merged with the removal of another item", {
-    items: [{ id: "one", n: 10 }, ...base.items.slice(1)]
-  }, {
-    items: base.items.slice(0, 2)
-  }, { items: [{ id: "one", n: 10 }, base.items[1]!] })
+  testMerges(
+    "a change to an item is merged with the removal of another item",
+    { items: [{ id: "one", n: 10 }, ...base.items.slice(1)] },
+    { items: base.items.slice(0, 2) },
+    { items: [{ id: "one", n: 10 }, base.items[1]!] }
+  )
 })
 
 describe("conflicting changes", () => {
@@ -91,9 +102,11 @@ describe("conflicting changes", () => {
       counts: { a: 2, b: 2 }
     }
   )
-  testConflicts("setting a struct to null conflicts with a change to it", { address: null }, {
-    address: { city: "Rome" }
-  })
+  testConflicts(
+    "setting a struct to null conflicts with a change to it",
+    { address: null },
+    { address: { city: "Rome" } }
+  )
   it.effect("two structs that replace null conflict", () =>
     Effect.map(
       codec.merge({ ...base, address: null }, base, { ...base, address: { city: "Rome" } }),
@@ -106,12 +119,16 @@ describe("conflicting changes", () => {
   }, {
     items: [{ id: "one", n: 11 }, ...base.items.slice(1)]
   })
-  testConflicts("two changes to the order of a list conflict", { items: [...base.items, { id: "mine", n: 0 }] }, {
-    items: [...base.items, { id: "fresh", n: 0 }]
-  })
-  testConflicts("a change to an item conflicts with its removal", { items: base.items.slice(1) }, {
-    items: [{ id: "one", n: 11 }, ...base.items.slice(1)]
-  })
+  testConflicts(
+    "two changes to the order of a list conflict",
+    { items: [...base.items, { id: "mine", n: 0 }] },
+    { items: [...base.items, { id: "fresh", n: 0 }] }
+  )
+  testConflicts(
+    "a change to an item conflicts with its removal",
+    { items: base.items.slice(1) },
+    { items: [{ id: "one", n: 11 }, ...base.items.slice(1)] }
+  )
 })
 
 it.effect("a merge rejects a state of the wrong shape and reports the field", () =>

@@ -279,10 +279,10 @@ describe("StateCodec", () => {
     }).pipe(Effect.provide(testLayer)))
 
   for (
-    const [kind, item] of [["union", Schema.Union([WithId, Note])], [
-      "suspended",
-      Schema.suspend(() => WithId)
-    ]] as const
+    const [kind, item] of [
+      ["union", Schema.Union([WithId, Note])],
+      ["suspended", Schema.suspend(() => WithId)]
+    ] as const
   ) {
     it.effect(`a list stays readable if the encoding of its ${kind} items changes their ids`, () =>
       Effect.gen(function*() {

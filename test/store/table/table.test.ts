@@ -110,9 +110,14 @@ describe("typed tables", () => {
     for (const [price, item] of ["a", "b", "c"].entries()) prices.set(tx, [item, 1], price)
     tx.set(prices.prefix, Uint8Array.of(1))
     const b = ["b", 1] as const
-    const bounds = [{ within: b }, { from: b }, { after: b }, { before: b }, { begin: prices.pack(b) }, {
-      end: prices.pack(b)
-    }]
+    const bounds = [
+      { within: b },
+      { from: b },
+      { after: b },
+      { before: b },
+      { begin: prices.pack(b) },
+      { end: prices.pack(b) }
+    ]
     const found = yield* Effect.forEach(bounds, (bound) => prices.range(tx, bound))
     assert.deepStrictEqual(found.map((rows) => rows.map(({ value }) => value)), [[1], [1, 2], [2], [0], [1, 2], [0]])
     prices.clear(tx, ["b"])

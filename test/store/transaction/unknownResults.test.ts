@@ -22,10 +22,15 @@ const test = (
   itVirtual(
     title,
     () =>
-      Effect.flatMap(makeLateBackend, (late) =>
-        Effect.gen(() =>
-          body(late)
-        ).pipe(Effect.scoped, onTenant(late.backend, "unknown"), Effect.provide(Logger.layer([])))),
+      Effect.flatMap(
+        makeLateBackend,
+        (late) =>
+          Effect.gen(() => body(late)).pipe(
+            Effect.scoped,
+            onTenant(late.backend, "unknown"),
+            Effect.provide(Logger.layer([]))
+          )
+      ),
     "30 minutes"
   )
 
@@ -94,10 +99,10 @@ test("a speculative attempt whose reply is lost is applied once", function*(late
 })
 
 for (
-  const [end, step] of [["is interrupted", Effect.interrupt], [
-    "exceeds a limit",
-    Transaction.set([1], new Uint8Array(100_001))
-  ]] as const
+  const [end, step] of [
+    ["is interrupted", Effect.interrupt],
+    ["exceeds a limit", Transaction.set([1], new Uint8Array(100_001))]
+  ] as const
 ) {
   test(`a speculative attempt that ${end} is repeated without speculation`, function*() {
     yield* backgroundStep((tx) => {

@@ -115,12 +115,13 @@ describe("client adapters", () => {
         const add = (client: PostgresBackend.Client) =>
           PostgresBackend.transactWith(client, Receipts.add("secret", "secret"))
         yield* Effect.promise(() =>
-          library.order("a", (client) =>
-            runPromise(Effect.andThen(add(client), run(latestQueries))).then((rows) =>
-              shown.push(...rows.map(({ query }) =>
-                query
-              ))
-            ))
+          library.order(
+            "a",
+            (client) =>
+              runPromise(Effect.andThen(add(client), run(latestQueries))).then((rows) =>
+                shown.push(...rows.map(({ query }) => query))
+              )
+          )
         )
         assert.include(shown.join(), "stage_call")
         assert.notInclude(shown.join(), Buffer.from("secret").toString("hex"))

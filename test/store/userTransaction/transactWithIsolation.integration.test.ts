@@ -106,10 +106,10 @@ describe.each(ISOLATION_LEVELS)("transactWith at %s", (level) => {
         assert.isTrue(hasCommitted || level === "SERIALIZABLE")
         const expected = hasCommitted ? 4 : 3
         const [stats, workflows] = yield* Tenant.transact(Effect.all([Admin.tenants.stats(), Admin.workflows.types()]))
-        assert.deepStrictEqual([stats.definitions[0]!.servers, workflows.items[0]!.counts.running], [
-          expected,
-          expected
-        ])
+        assert.deepStrictEqual(
+          [stats.definitions[0]!.servers, workflows.items[0]!.counts.running],
+          [expected, expected]
+        )
       })
   )
 

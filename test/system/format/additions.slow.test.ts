@@ -40,8 +40,11 @@ const addedUnder = (...elements: Tuple.Tuple) =>
   Effect.flatMap(
     CurrentTenant,
     ({ prefix }) =>
-      Effect.map(rowsUnder(Tuple.pack([1, ...elements], prefix)), (rows) =>
-        rows.filter(isAdded).map(({ key, value }) => ({ key: Dump.escape(key.subarray(prefix.length)), value })))
+      Effect.map(
+        rowsUnder(Tuple.pack([1, ...elements], prefix)),
+        (rows) =>
+          rows.filter(isAdded).map(({ key, value }) => ({ key: Dump.escape(key.subarray(prefix.length)), value }))
+      )
   )
 
 const ask = (query: Effect.Effect<unknown, unknown, Transaction.Transaction>) => Effect.result(transact(query))

@@ -271,11 +271,11 @@ export const copyTo = (name: string) =>
   Effect.flatMap(
     Backend.Backend,
     (backend) =>
-      copy({ backend, path: ["source"], name: "source" }, { backend, path: [name], name }, {
-        operator,
-        restart: false,
-        progress: () => Effect.void
-      })
+      copy(
+        { backend, path: ["source"], name: "source" },
+        { backend, path: [name], name },
+        { operator, restart: false, progress: () => Effect.void }
+      )
   )
 
 const tools = Effect.gen(function*() {

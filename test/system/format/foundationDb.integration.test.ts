@@ -23,14 +23,14 @@ for (const fixture of FIXTURES) {
   }
   it.live(title, () =>
     Effect.gen(function*() {
-      const { clusterFile } = yield* Effect.acquireRelease(Effect.promise(() => startCluster()), ({ stop }) =>
-        Effect.sync(stop))
+      const { clusterFile } = yield* Effect.acquireRelease(
+        Effect.promise(() => startCluster()),
+        ({ stop }) => Effect.sync(stop)
+      )
       execFileSync(found.fdbcli!, ["-C", clusterFile, "--exec", `advanceversion ${2 * FIRST_VERSION}`])
       const fdb = yield* load(importFoundationDb)
       // The cluster recovers after its version has been advanced.
-      yield* Effect.tryPromise(() =>
-        loadTenants(fdb, clusterFile, read("foundationdb.txt", fixture))
-      ).pipe(
+      yield* Effect.tryPromise(() => loadTenants(fdb, clusterFile, read("foundationdb.txt", fixture))).pipe(
         Effect.retry({ schedule: Schedule.spaced("1 second"), times: 30 })
       )
       yield* finish(FoundationDbBackend.layer({ clusterFile }), Effect.void)

@@ -83,12 +83,18 @@ describe("the heap of an idle activation", () => {
   for (const [name, work] of Object.entries({ ...KINDS, "all of those": everything })) {
     it.effect(`an idle activation takes at most 5 kB beyond its state after ${name}`, () =>
       Effect.gen(function*() {
-        const use = Effect.forEach(Array(SERVERS).keys(), (id) =>
-          Effect.flatMap(Counter.hosted({ tuid: [id] }), (client) =>
-            Effect.andThen(client.call("Call", ""), work(client))), {
-          concurrency: 50,
-          discard: true
-        })
+        const use = Effect.forEach(
+          Array(SERVERS).keys(),
+          (id) =>
+            Effect.flatMap(
+              Counter.hosted({ tuid: [id] }),
+              (client) => Effect.andThen(client.call("Call", ""), work(client))
+            ),
+          {
+            concurrency: 50,
+            discard: true
+          }
+        )
         const settle = Effect.andThen(TestClock.adjust("2 seconds"), DgenTest.awaitIdle())
         const bytes = (yield* retainedBy(host, Effect.andThen(use, settle))) / SERVERS
         assert.isAbove(bytes, 1_000)

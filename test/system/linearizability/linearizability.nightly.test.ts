@@ -76,7 +76,7 @@ const MIN_REPLIES_PER_KIND = 20
 const findRareKinds = ({ operations }: History): Array<string> =>
   Object.keys(KINDS).filter((kind) =>
     operations.filter((operation) => operation.reply !== undefined && KINDS[kind]!(operation)).length <
-      MIN_REPLIES_PER_KIND
+    MIN_REPLIES_PER_KIND
   )
 
 /** Returns whether look-aheads have run enough appends, one of them with an idempotency key. Only a remote store has them. */

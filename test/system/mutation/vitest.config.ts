@@ -27,8 +27,11 @@ export default defineConfig((environment) => {
     const globalSetup = [test.globalSetup ?? []].flat().filter((file) => !file.endsWith("buildBundle.ts"))
     return include.length === 0 ? [] : [{ extends: true, test: { ...test, include, globalSetup, env: {} } }]
   })
-  return mergeConfig({ ...gate, test: { ...gate.test, projects } }, {
-    root: path.join(import.meta.dirname, "../../.."),
-    test: { setupFiles: ["test/system/mutation/recordTests.ts"], sequence: { sequencer: PlannedOrder } }
-  })
+  return mergeConfig(
+    { ...gate, test: { ...gate.test, projects } },
+    {
+      root: path.join(import.meta.dirname, "../../.."),
+      test: { setupFiles: ["test/system/mutation/recordTests.ts"], sequence: { sequencer: PlannedOrder } }
+    }
+  )
 })

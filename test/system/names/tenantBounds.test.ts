@@ -13,9 +13,15 @@ const inMemory = Effect.provide([MemoryBackend.layer, Logger.layer([])])
 
 const ones = new Uint8Array(8).fill(0xff)
 
-const TUPLES: ReadonlyArray<Tuple.Tuple> = [[], [[]], [null], [""], ["\0"], [ones], [
-  new Tuple.Uuid(new Uint8Array(16))
-]]
+const TUPLES: ReadonlyArray<Tuple.Tuple> = [
+  [],
+  [[]],
+  [null],
+  [""],
+  ["\0"],
+  [ones],
+  [new Tuple.Uuid(new Uint8Array(16))]
+]
 
 const CURSORS = ["", "00", "ff", "ffffffff", "0200ff", "15ffff"]
 

@@ -159,9 +159,14 @@ storeSuite((name, backend) => {
         const sender = yield* inTenant(yield* otherTenantLayer)(
           rich.Till.start(rich.behaviour, { tuid: ["Till"], consume: false })
         )
-        yield* sender.castAll([["Pay", { id: "a" }], ["Pay", withCoupon("b")], ["Pay", withCoupon("c")], ["Pay", {
-          id: "d"
-        }]])
+        yield* sender.castAll([
+          ["Pay", { id: "a" }],
+          ["Pay", withCoupon("b")],
+          ["Pay", withCoupon("c")],
+          ["Pay", {
+            id: "d"
+          }]
+        ])
         yield* Effect.sleep("1 second")
         assert.deepStrictEqual(yield* till.state, ["a undefined"])
         assert.deepStrictEqual(yield* until(till.state, (paid) => paid?.length === 2), ["a undefined", "d undefined"])

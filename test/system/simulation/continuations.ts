@@ -80,8 +80,10 @@ export const send = (name: string, count: number) =>
       yield* persistently(budget.cast("Start", { id, step }, { idempotencyKey: id }))
       yield* Effect.sleep("400 millis")
       // A finished job is kept, because the check counts it.
-      const remove = Effect.flatMap(Generate.getState(id), (state) =>
-        state === "finished" ? Effect.void : Admin.jobs.remove("generate", id))
+      const remove = Effect.flatMap(
+        Generate.getState(id),
+        (state) => state === "finished" ? Effect.void : Admin.jobs.remove("generate", id)
+      )
       if (step % 5 === 2) {
         yield* Effect.ignore(Tenant.transact(remove))
       }

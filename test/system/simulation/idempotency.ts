@@ -157,12 +157,15 @@ export const serve = (observed: Observations, isHosted: boolean, options: { read
         ...options
       }).pipe(Layer.provide(makeSideEffectHandlers(HostedAccount as any, observed)))
     )).pipe(Effect.andThen(Effect.never), Effect.scoped, Effect.retry(retryOnBackendError), Effect.provide(tenant))
-    : Effect.forEach(Array.from({ length: ACCOUNT_COUNT }, (_, account) => account), (account) =>
-      Account.start(Account.behaviour({ init, handlers: makeHandlers(Account) }), {
-        ...running,
-        ...options,
-        tuid: makeTuid(account)
-      }))
+    : Effect.forEach(
+      Array.from({ length: ACCOUNT_COUNT }, (_, account) => account),
+      (account) =>
+        Account.start(Account.behaviour({ init, handlers: makeHandlers(Account) }), {
+          ...running,
+          ...options,
+          tuid: makeTuid(account)
+        })
+    )
       .pipe(
         Effect.andThen(Effect.never),
         Effect.scoped,

@@ -94,8 +94,10 @@ export const create = (observed: Observations, name: string, count: number) =>
       observed.added.add(id)
       if (i % 3 !== 0) continue
       const end = Effect.scoped(
-        Effect.flatMap(Work.subscribe(id), (subscription) =>
-          Jobs.wait(subscription, { state: "finished", timeout: DRAIN_TIMEOUT_MILLIS }))
+        Effect.flatMap(
+          Work.subscribe(id),
+          (subscription) => Jobs.wait(subscription, { state: "finished", timeout: DRAIN_TIMEOUT_MILLIS })
+        )
       )
       yield* Effect.orDie(Effect.retry(end, { times: 50 }))
       observed.seen.add(id)

@@ -533,8 +533,10 @@ export const guests = (name: string, faults: Faults, makeObservations = Guests.m
         Effect.andThen(Effect.delay(world.spawn("new", Guests.host(observed, "new", 2), RESTART), "4 seconds")),
         Effect.delay("5 seconds")
       )
-      const kills = Effect.forEach([1, 2, 2] as const, (version, index) =>
-        runAndKill(`doomed ${index}`, Guests.guest(observed, `doomed ${index}`, version, 100)))
+      const kills = Effect.forEach(
+        [1, 2, 2] as const,
+        (version, index) => runAndKill(`doomed ${index}`, Guests.guest(observed, `doomed ${index}`, version, 100))
+      )
       const senders = { a: Guests.guest(observed, "a", 1, 8), b: Guests.guest(observed, "b", 2, 14) }
       yield* Effect.all([deploy, kills, awaitAll(world, senders)], { concurrency: "unbounded" })
       return yield* Guests.settle(world, observed)

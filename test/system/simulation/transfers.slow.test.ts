@@ -38,12 +38,13 @@ const rateOf = (processes: number, conflicts: Conflicts = new Map()) =>
     const all = Effect.forEach(
       Array(processes).keys(),
       (index) =>
-        Effect.flatMap(world.spawn(`${index}`, countConflicts(conflicts, "all", program)), ({ exit }) =>
-          Effect.flatten(exit)),
+        Effect.flatMap(
+          world.spawn(`${index}`, countConflicts(conflicts, "all", program)),
+          ({ exit }) => Effect.flatten(exit)
+        ),
       { concurrency: "unbounded" }
     )
-    return Effect.map(durationOf(all), (millis) =>
-      64 * processes / millis)
+    return Effect.map(durationOf(all), (millis) => 64 * processes / millis)
   })
 
 it.live("contended transfers of one process wait for each other, and four processes keep a quarter of its rate", () =>

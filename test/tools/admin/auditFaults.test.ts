@@ -22,9 +22,11 @@ const recordedText = Effect.map(records, (rows) => JSON.stringify(rows))
 
 /** Runs `body` as a mutation of the server `user-ada`. */
 const mutate = (body: ReturnType<Mutation["run"]> = Effect.void) =>
-  runMutation({ ...serverOperations.unlock as Mutation, run: () => body }, { definition: "Cart", tuid: ["user-ada"] }, {
-    tool: "cli"
-  })
+  runMutation(
+    { ...serverOperations.unlock as Mutation, run: () => body },
+    { definition: "Cart", tuid: ["user-ada"] },
+    { tool: "cli" }
+  )
 
 const appendMany = transact(withAttempt((tx) =>
   Effect.replicateEffect(

@@ -123,8 +123,10 @@ storeSuite((store, backend) => {
   ) =>
     it.live(title, () => {
       const path = ["names", `shop ${++tenants}`]
-      return Effect.flatMap(populate(path), (deadLetterId) =>
-        Effect.provide(Effect.scoped(body(deadLetterId)), Tenant.layer(path)))
+      return Effect.flatMap(
+        populate(path),
+        (deadLetterId) => Effect.provide(Effect.scoped(body(deadLetterId)), Tenant.layer(path))
+      )
         .pipe(Effect.provide([backend, Logger.layer([])]))
     })
 

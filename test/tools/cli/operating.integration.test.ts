@@ -285,11 +285,11 @@ describe("the CLI on a store in use", () => {
     Effect.gen(function*() {
       const Held = Jobs.make("held", { data: Schema.String })
       const command = (name: string) => run(["tenants", name, "--store", store, "--tenant", "paused"])
-      const finished = Effect.map(Effect.andThen(Tenant.runUntilIdle(), Tenant.transact(Held.counts)), (counts) =>
-        counts.finished)
-      yield* Layer.build(Held.layerWorker(() =>
-        Effect.void
-      ))
+      const finished = Effect.map(
+        Effect.andThen(Tenant.runUntilIdle(), Tenant.transact(Held.counts)),
+        (counts) => counts.finished
+      )
+      yield* Layer.build(Held.layerWorker(() => Effect.void))
       assert.deepInclude(yield* command("pause"), { code: 0, err: "" })
       yield* Tenant.transact(Held.add("job", "job"))
       assert.strictEqual(yield* finished, 0)

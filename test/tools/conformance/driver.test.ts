@@ -75,16 +75,17 @@ describe("a third-party driver", () => {
   it.live("two processes that create a tenant at the same time get the same keys", () =>
     Effect.gen(function*() {
       const rivals: Array<Effect.Effect<unknown, BackendError.BackendError>> = []
-      const { begin } = interceptCommits(yield* Backend.Backend, (_, commit) =>
-        Effect.andThen(rivals.pop() ?? Effect.void, commit))
+      const { begin } = interceptCommits(
+        yield* Backend.Backend,
+        (_, commit) => Effect.andThen(rivals.pop() ?? Effect.void, commit)
+      )
       const { directory } = Driver.make({ name: "custom", begin, isRemote: false, commitCanBeUnknown: false })
       let first: Uint8Array | undefined
       // A removal changes the prefixes that new tenants get.
       rivals.push(
         Effect.map(
           Effect.andThen(Effect.all([directory.open(["other"]), directory.remove(["other"])]), directory.open(["app"])),
-          (prefix) =>
-            first = prefix
+          (prefix) => first = prefix
         )
       )
       assert.deepStrictEqual(yield* directory.open(["app"]), first)
@@ -94,8 +95,10 @@ describe("a third-party driver", () => {
     Effect.gen(function*() {
       const backend = yield* Backend.Backend
       const key = `${text(yield* backend.directory.open(["app"]))}key`
-      const late = withDriver(backend, (driver) =>
-        Effect.all([get(driver, key), backend.directory.remove(["app"]), commit(driver, [put(key, "")])]))
+      const late = withDriver(
+        backend,
+        (driver) => Effect.all([get(driver, key), backend.directory.remove(["app"]), commit(driver, [put(key, "")])])
+      )
       assert.notStrictEqual(yield* outcome(late), "success")
     }).pipe(Effect.provide(ArrayBackend.layer(ArrayBackend.makeStore()))))
 })

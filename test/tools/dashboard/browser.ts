@@ -107,8 +107,7 @@ export const newIsolatedPage = newPageInContext({})
 export const newPageInZone = (timezoneId: string) => newPageInContext({ timezoneId })
 
 /** Returns an expression that opens a route, and resolves once its view has replaced the previous one. */
-export const changeRoute = (route: string): string =>
-  `new Promise((resolve) => {
+export const changeRoute = (route: string): string => `new Promise((resolve) => {
     const previous = location.href
     // The page's own listener runs first, and schedules the rendering before this timer.
     addEventListener("hashchange", () => setTimeout(resolve), { once: true })

@@ -28,8 +28,8 @@ test(
     const { events } = (yield* query(`server?definition=Chat&tuid=${tuidParam("ada")}`)).json
     assert.deepStrictEqual(events.items.map(({ event }: any) => event.value.text), ["second", "first"])
     assert.notInclude(JSON.stringify(events), "hunter2")
-    const [projection] = (yield* until(query("projections.list"), ({ json }) =>
-      json.items[0]?.lastError !== undefined)).json.items
+    const [projection] =
+      (yield* until(query("projections.list"), ({ json }) => json.items[0]?.lastError !== undefined)).json.items
     assert.deepInclude(projection, { name: "search", pending: { count: 2, isAtLeast: false } })
     assert.include(projection.lastError.message, "down")
     const [index] = (yield* until(query("indexes.list"), ({ json }) => json.items[0]?.status === "ready")).json.items

@@ -162,9 +162,11 @@ describe("the dashboard's HTTP server", () => {
         "/api/session",
         "/?%"
       ]
-      const headers = [MUTATION_HEADERS, { ...MUTATION_HEADERS, cookie: "=;%;\u00ff", authorization: "\u00ff" }, {
-        origin: "http://["
-      }]
+      const headers = [
+        MUTATION_HEADERS,
+        { ...MUTATION_HEADERS, cookie: "=;%;\u00ff", authorization: "\u00ff" },
+        { origin: "http://[" }
+      ]
       for (const method of ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "TRACE"]) {
         for (const path of paths) {
           for (const requestHeaders of headers) {
@@ -325,11 +327,14 @@ describe("the dashboard's HTTP server", () => {
         (yield* mutate({ operation: "servers.kill", definition: "Cart", tuid: "[\"missing\"]" })).status,
         404
       )
-      const bodies = ["{", "null", "[]", { operation: "drop" }, { operation: "servers.kill" }, {
-        operation: "servers.kill",
-        definition: "Cart",
-        tuid: 7
-      }]
+      const bodies = [
+        "{",
+        "null",
+        "[]",
+        { operation: "drop" },
+        { operation: "servers.kill" },
+        { operation: "servers.kill", definition: "Cart", tuid: 7 }
+      ]
       for (const body of bodies) assert.strictEqual((yield* mutate(body)).status, 400, JSON.stringify(body))
       const long = { operation: "servers.cast", definition: "Cart", tuid: "[1]", tag: "x".repeat(8_500_000) }
       assert.strictEqual((yield* mutate(long)).status, 413)

@@ -226,11 +226,10 @@ describe("the dashboard in a browser", () => {
       const list = (name: string) => page.getByRole("region", { name, exact: true })
       yield* browse(async () => {
         for (
-          const [name, listName, text] of [["Queue", "queue", "waits"], [
-            "Dead letters",
-            "dead letters",
-            "dead"
-          ]] as const
+          const [name, listName, text] of [
+            ["Queue", "queue", "waits"],
+            ["Dead letters", "dead letters", "dead"]
+          ] as const
         ) {
           const pages = page.getByRole("navigation", { name: `Pages of the ${listName}` })
           const waitForMessage = (n: number) =>
@@ -781,8 +780,8 @@ describe("the dashboard in a browser", () => {
       const body = JSON.stringify({ operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" })
       const html = `<!doctype html><iframe name="frame" src="${origin}/"></iframe>
 <form method="post" enctype="text/plain" action="${origin}/api/mutate" target="frame"><input name='${
-        body.slice(0, -1)
-      },"x":"' value='"}'></form>`
+  body.slice(0, -1)
+},"x":"' value='"}'></form>`
       const server = yield* otherOrigin(html)
       const { page } = yield* newPage
       const mutateStatus = yield* Deferred.make<number>()

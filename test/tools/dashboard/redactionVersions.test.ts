@@ -211,9 +211,11 @@ describe("redaction across versions", () => {
       const Old = define(Plain, Schema.Struct({ name, user }))
       yield* write()
       const client = yield* Old.client({ tuid }) as Effect.Effect<any>
-      yield* client.castLater("Set", { name: value.name, user: { token: value.token } }, {
-        delay: "1 hour"
-      }) as Effect.Effect<void>
+      yield* client.castLater(
+        "Set",
+        { name: value.name, user: { token: value.token } },
+        { delay: "1 hour" }
+      ) as Effect.Effect<void>
       yield* deploy(define(Plain, Schema.Struct({ name, user: Keys })))
       yield* deploy(Old)
       assertHidden(yield* Tenant.transact(Admin.servers.timers("Account", tuid, { values: true })))

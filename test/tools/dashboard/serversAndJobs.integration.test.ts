@@ -125,10 +125,11 @@ browserTest(
   Effect.gen(function*() {
     const desk = yield* startDesk()
     yield* Tenant.transact(Effect.forEach(Arr.range(1, 30), (n) => Desk.emitTx(`event ${n}`, { tuid })))
-    yield* desk.castLater("Note", { text: "remind me", pin: Redacted.make("4711-secret") }, {
-      delay: "1 hour",
-      id: "close"
-    })
+    yield* desk.castLater(
+      "Note",
+      { text: "remind me", pin: Redacted.make("4711-secret") },
+      { delay: "1 hour", id: "close" }
+    )
     const page = yield* openDesk
     yield* Effect.andThen(see(page, `"event 30"`), see(page, "remind me"))
     assert.notInclude(yield* browse(() => page.content()), "4711-secret")

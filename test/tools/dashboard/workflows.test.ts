@@ -31,11 +31,10 @@ test(
     assert.include((yield* query("workflows.list?workflow=order")).text, "The closest existing name is")
     const change = (verb: string) =>
       Effect.map(mutate({ operation: `workflows.${verb}`, workflow: "Order", id }), ({ status }) => status)
-    assert.deepStrictEqual([yield* change("remove"), yield* change("resume"), yield* change("interrupt")], [
-      409,
-      200,
-      200
-    ])
+    assert.deepStrictEqual(
+      [yield* change("remove"), yield* change("resume"), yield* change("interrupt")],
+      [409, 200, 200]
+    )
     yield* Effect.all([untilStatus("Order", id, "interrupted"), untilStatus("Shipment", childId, "interrupted")])
     assert.deepStrictEqual([yield* change("remove"), yield* change("remove")], [200, 404])
   })

@@ -44,11 +44,14 @@ describe("DgenTest.awaitIdle", () => {
       yield* Tenant.transact(Reports.add("slow", 7_000))
       yield* TestClock.adjust(0)
       const error = yield* Effect.flip(DgenTest.awaitIdle({ timeout: 300 }))
-      assert.sameMembers([...error.busy], [
-        "Hosted [\"a\"]: a handler or an action is running",
-        "Started [\"a\"]: a handler or an action is running",
-        "jobs of type \"reports\": the job \"slow\" is running"
-      ])
+      assert.sameMembers(
+        [...error.busy],
+        [
+          "Hosted [\"a\"]: a handler or an action is running",
+          "Started [\"a\"]: a handler or an action is running",
+          "jobs of type \"reports\": the job \"slow\" is running"
+        ]
+      )
       assert.include(error.message, error.busy[0]!)
       assert.strictEqual(yield* Clock.currentTimeMillis, 0)
       yield* DgenTest.awaitIdle({ advance: "1 hour", timeout: "1 minute" })

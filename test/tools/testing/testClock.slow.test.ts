@@ -40,10 +40,12 @@ for (const [store, backend] of Object.entries(backends)) {
     ) =>
       it.effect(title, () => {
         const application = makeApplication({ failingAttempts: 2 })
-        return Effect.flatMap((deployment.client as typeof Started.client)({ tuid: ["a"] }), (client) =>
-          body(client, application.times)).pipe(
-            Effect.provide(Layer.provideMerge(Layer.merge(deployment.layer(application), application.worker), tenant))
-          )
+        return Effect.flatMap(
+          (deployment.client as typeof Started.client)({ tuid: ["a"] }),
+          (client) => body(client, application.times)
+        ).pipe(
+          Effect.provide(Layer.provideMerge(Layer.merge(deployment.layer(application), application.worker), tenant))
+        )
       })
 
     describe(`TestClock with ${name} on ${store}`, () => {

@@ -193,14 +193,15 @@ export const makeWorkflowClient = (
     )
   }
   // Effect treats an invalid payload as a defect, but here it usually comes from a request.
-  const withPayload = <A>(use: (payload: any, options: any) => Effect.Effect<A, unknown, any>) =>
-  (
-    payload: unknown,
-    options?: unknown
-  ) => {
-    const made = makePayload(workflow, payload)
-    return run(Effect.flatMap(withStatus(made, () => 400), (value) => use(value, options)), options)
-  }
+  const withPayload =
+    <A>(use: (payload: any, options: any) => Effect.Effect<A, unknown, any>) =>
+    (
+      payload: unknown,
+      options?: unknown
+    ) => {
+      const made = makePayload(workflow, payload)
+      return run(Effect.flatMap(withStatus(made, () => 400), (value) => use(value, options)), options)
+    }
   const withId = <A>(use: (id: string) => Effect.Effect<A, unknown, any>) => async (id: string, options?: unknown) => {
     check(Predicate.isString(id), "workflow", "an execution id", id)
     return run(Effect.andThen(checkOptions(options), use(id)), options)

@@ -63,6 +63,8 @@ export const sweep = (
     { ...loopOptions(model.type, "a maintenance batch"), onStoreFailure },
     { skip: 0 },
     (tx, { skip }, limit) =>
-      Effect.flatMapEager(tenant.gate.isOpenIn(tx), (isOpen) =>
-        isOpen ? batch({ model, tx, keys }, limit, skip) : Effect.undefined)
+      Effect.flatMapEager(
+        tenant.gate.isOpenIn(tx),
+        (isOpen) => isOpen ? batch({ model, tx, keys }, limit, skip) : Effect.undefined
+      )
   )

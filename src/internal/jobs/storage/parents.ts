@@ -81,13 +81,16 @@ const DependentsIdSchema = Schema.Tuple([Schema.Natural, Schema.Natural])
 
 export const Parents = Table.make(JobType, "parent", {
   key: [ID, Key.integer("position")],
-  value: Value.fields({
-    parent: Value.tuple(Key.element("type"), ID),
-    dependentsId: Schema.UndefinedOr(DependentsIdSchema),
-    state: Schema.Literals(["waiting", ...OUTCOME_STATES]),
-    error: Schema.String,
-    addedAt: Schema.UndefinedOr(Schema.Number)
-  }, { isValid: ({ dependentsId, state }) => state !== "waiting" || dependentsId !== undefined }),
+  value: Value.fields(
+    {
+      parent: Value.tuple(Key.element("type"), ID),
+      dependentsId: Schema.UndefinedOr(DependentsIdSchema),
+      state: Schema.Literals(["waiting", ...OUTCOME_STATES]),
+      error: Schema.String,
+      addedAt: Schema.UndefinedOr(Schema.Number)
+    },
+    { isValid: ({ dependentsId, state }) => state !== "waiting" || dependentsId !== undefined }
+  ),
   about: "A job's parents and their outcomes."
 })
 

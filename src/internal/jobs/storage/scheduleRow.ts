@@ -30,43 +30,46 @@ const Displaced = Schema.Struct({
 
 export const Schedules = Table.make(JobType, "cron", {
   key: [Key.string("name")],
-  value: Value.fields({
-    /** The normalized cron expression for which the row was written. */
-    identity: Schema.String,
-    expression: Schema.String,
-    timeZone: Schema.String,
-    /** All occurrences up to this time have been handled. */
-    watermarkMillis: Value.Time,
-    /** The last handled occurrence. It is `undefined` before the first. */
-    lastMillis: Schema.UndefinedOr(Value.Time),
-    /** The first occurrence after `watermarkMillis`, once a process that runs the schedule has computed it. */
-    nextMillis: Schema.UndefinedOr(Value.Time),
-    /** The last heartbeat of a process that runs the schedule. It is written at least every 12 hours. */
-    heartbeatMillis: Value.Time,
-    isPaused: Schema.Boolean,
-    /**
-     * The runs that an operator requested. Each entry is the time that will be part of the id of the run's job: that of the
-     * request, or of a past occurrence.
-     */
-    requestedRuns: Schema.Array(Value.Time),
-    /** The time in the id of the latest job, whether it is that of an occurrence or of a requested run. */
-    lastJobMillis: Schema.UndefinedOr(Value.Time),
-    /** The schedule's earlier expressions, latest first. */
-    displaced: Schema.UndefinedOr(Schema.Array(Displaced)),
-    /** When the expression started or restarted. It has handled only the occurrences after this time. */
-    sinceMillis: Value.Time,
-    /** The times in the ids of the jobs that were requeued after their end, and may not have ended again. */
-    requeuedJobs: Schema.Array(Value.Time),
-    /**
-     * Makes the idempotency keys of the jobs differ from those of a schedule with this name in another tenant or store.
-     */
-    salt: Schema.String,
-    /** The longest absence of all processes after which the schedule still catches up. */
-    windowMillis: Schema.Finite,
-    /** Copies of the options `missed` and `missedLimit`, so that tools know which missed occurrences will get a job. */
-    missed: Schema.Literals(["latest", "skip", "all"]),
-    missedLimit: Schema.Int
-  }, { format: 1 }),
+  value: Value.fields(
+    {
+      /** The normalized cron expression for which the row was written. */
+      identity: Schema.String,
+      expression: Schema.String,
+      timeZone: Schema.String,
+      /** All occurrences up to this time have been handled. */
+      watermarkMillis: Value.Time,
+      /** The last handled occurrence. It is `undefined` before the first. */
+      lastMillis: Schema.UndefinedOr(Value.Time),
+      /** The first occurrence after `watermarkMillis`, once a process that runs the schedule has computed it. */
+      nextMillis: Schema.UndefinedOr(Value.Time),
+      /** The last heartbeat of a process that runs the schedule. It is written at least every 12 hours. */
+      heartbeatMillis: Value.Time,
+      isPaused: Schema.Boolean,
+      /**
+       * The runs that an operator requested. Each entry is the time that will be part of the id of the run's job: that of the
+       * request, or of a past occurrence.
+       */
+      requestedRuns: Schema.Array(Value.Time),
+      /** The time in the id of the latest job, whether it is that of an occurrence or of a requested run. */
+      lastJobMillis: Schema.UndefinedOr(Value.Time),
+      /** The schedule's earlier expressions, latest first. */
+      displaced: Schema.UndefinedOr(Schema.Array(Displaced)),
+      /** When the expression started or restarted. It has handled only the occurrences after this time. */
+      sinceMillis: Value.Time,
+      /** The times in the ids of the jobs that were requeued after their end, and may not have ended again. */
+      requeuedJobs: Schema.Array(Value.Time),
+      /**
+       * Makes the idempotency keys of the jobs differ from those of a schedule with this name in another tenant or store.
+       */
+      salt: Schema.String,
+      /** The longest absence of all processes after which the schedule still catches up. */
+      windowMillis: Schema.Finite,
+      /** Copies of the options `missed` and `missedLimit`, so that tools know which missed occurrences will get a job. */
+      missed: Schema.Literals(["latest", "skip", "all"]),
+      missedLimit: Schema.Int
+    },
+    { format: 1 }
+  ),
   about: "Schedules."
 })
 

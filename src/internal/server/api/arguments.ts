@@ -56,26 +56,27 @@ const checkCallTimeout = (
 }
 
 /** Converts a call of the runtime to a public one, which takes options. */
-export const withCallOptions = (definition: Model.Definition, operation: string, run: Model.CallMethod) =>
-// The public types derive the reply and its error from the tag, and the schemas check both when the reply is decoded.
-(tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<any, any> => {
-  const takesPayload = definition.messages.get(tag)?.payload !== undefined
-  const hasOptionsFirst = !takesPayload && args.length === 1 && isCallOptions(args[0])
-  const [payload, options = {}] = hasOptionsFirst ? [undefined, args[0]] : args
-  const timeout = checkCallTimeout(definition.name, options as CallOptions)
-  const call: Effect.Effect<any, any> = Effect.withFiber((fiber) => {
-    const guard = fiber.getRef(OperationGuard)
-    if (guard !== undefined) return guard(operation, call)
-    if (!isResolved(timeout)) return timeout
-    const terms: Effect.Effect<Model.SendTerms | undefined, InvalidOption> = operation === "call"
-      ? Effect.fromResult(
-        checkSendOptions(definition.name, options, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), CALL_OPTIONS)
-      )
-      : rejectOtherOptions(definition, options, ["timeout"], `is not supported by ${operation}; use call instead`)
-    return isResolved(terms) ? run(tag, payload, timeout.value, terms.value) : terms
-  })
-  return call
-}
+export const withCallOptions =
+  (definition: Model.Definition, operation: string, run: Model.CallMethod) =>
+  // The public types derive the reply and its error from the tag, and the schemas check both when the reply is decoded.
+  (tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<any, any> => {
+    const takesPayload = definition.messages.get(tag)?.payload !== undefined
+    const hasOptionsFirst = !takesPayload && args.length === 1 && isCallOptions(args[0])
+    const [payload, options = {}] = hasOptionsFirst ? [undefined, args[0]] : args
+    const timeout = checkCallTimeout(definition.name, options as CallOptions)
+    const call: Effect.Effect<any, any> = Effect.withFiber((fiber) => {
+      const guard = fiber.getRef(OperationGuard)
+      if (guard !== undefined) return guard(operation, call)
+      if (!isResolved(timeout)) return timeout
+      const terms: Effect.Effect<Model.SendTerms | undefined, InvalidOption> = operation === "call"
+        ? Effect.fromResult(
+          checkSendOptions(definition.name, options, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), CALL_OPTIONS)
+        )
+        : rejectOtherOptions(definition, options, ["timeout"], `is not supported by ${operation}; use call instead`)
+      return isResolved(terms) ? run(tag, payload, timeout.value, terms.value) : terms
+    })
+    return call
+  }
 
 /**
  * Fails if `options` has a defined property that is not among `names`. An option of a queued message, which would have

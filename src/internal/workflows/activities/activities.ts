@@ -66,10 +66,11 @@ const noteSecrets = <E>(
   decode: Effect.Effect<Exits.AnyExit, E>
 ): Effect.Effect<Exits.AnyExit, E> =>
   hasSecret(successSchema as Schema.Top)
-    ? Effect.tap(decode, (exit) =>
-      withFrame((frame) =>
-        Effect.sync(() => Exit.isSuccess(exit) && frame?.run.valuesWithSecrets.push(exit.value))
-      ))
+    ? Effect.tap(
+      decode,
+      (exit) =>
+        withFrame((frame) => Effect.sync(() => Exit.isSuccess(exit) && frame?.run.valuesWithSecrets.push(exit.value)))
+    )
     : decode
 
 /** Decodes a stored exit. One that no longer decodes stops a run, and is a defect of any other caller. */
@@ -264,10 +265,11 @@ const executeEncoded = <E>(
     repeatOnTemporaryFailure(run, activity, hidingQuotedSecrets(execute, run.valuesWithSecrets, "defects")),
     {
       onFailure: (error) =>
-        Effect.flatMap(Effect.orDie(Values.encodeValue(subject, activity.errorSchema, error)), (json) =>
-          Effect.fail(json as Schema.Json)),
-      onSuccess: (value) =>
-        Effect.orDie(Values.encodeValue(subject, activity.successSchema, value))
+        Effect.flatMap(
+          Effect.orDie(Values.encodeValue(subject, activity.errorSchema, error)),
+          (json) => Effect.fail(json as Schema.Json)
+        ),
+      onSuccess: (value) => Effect.orDie(Values.encodeValue(subject, activity.successSchema, value))
     }
   )
 

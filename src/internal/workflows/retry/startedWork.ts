@@ -94,8 +94,10 @@ export const selectUnfinished = Effect.fnUntraced(
       open.map(({ execution }, index) =>
         execution === undefined || index >= MAX_STATE_READS
           ? Effect.succeed(true)
-          : Effect.map(Layout.peekState(tx, execution), (state) =>
-            Layout.isUnfinished(state) && state.interrupt === "none")
+          : Effect.map(
+            Layout.peekState(tx, execution),
+            (state) => Layout.isUnfinished(state) && state.interrupt === "none"
+          )
       )
     )
     return open.filter((_, index) => isUnfinished[index])

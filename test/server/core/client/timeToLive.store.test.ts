@@ -35,11 +35,11 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const before = yield* expiredCount
           const { control, release, server } = yield* startLocked({ consumeK })
-          yield* server.castAll([["Put", "a", SHORT], ["Put", "b", { timeToLive: "1 hour" }], [
-            "Hold",
-            undefined,
-            SHORT
-          ]])
+          yield* server.castAll([
+            ["Put", "a", SHORT],
+            ["Put", "b", { timeToLive: "1 hour" }],
+            ["Hold", undefined, SHORT]
+          ])
           yield* Tenant.transact(Desk.castTx("Put", "c", { tuid: TUID, ...SHORT }))
           yield* Tenant.transact(Admin.servers.cast("Desk", TUID, "Put", "d", SHORT))
           yield* server.cast("Put", "e", { timeToLive: "Infinity" })

@@ -81,11 +81,12 @@ storeSuite((name, backend) => {
       })
     )
     for (
-      const [tag, id, attempts] of [["Ask", "crash", 1], ["Work", "crash", 1], ["Ask", "blocked", 0], [
-        "Work",
-        "blocked",
-        0
-      ]] as const
+      const [tag, id, attempts] of [
+        ["Ask", "crash", 1],
+        ["Work", "crash", 1],
+        ["Ask", "blocked", 0],
+        ["Work", "blocked", 0]
+      ] as const
     ) {
       const send = Effect.gen(function*() {
         const desk = yield* startElsewhere({ deadLetterThreshold: 5 })

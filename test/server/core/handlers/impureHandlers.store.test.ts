@@ -170,9 +170,10 @@ storeSuite((name, backend) => {
         `a handler with ${place} starts nothing, and its message is dead at once`,
         Effect.gen(function*() {
           const bank = makeBank()
-          const server = yield* start({ pay: makeBody(bank, yield* Effect.context<Tenant.Tenant>()) }, {
-            deadLetterThreshold: 5
-          })
+          const server = yield* start(
+            { pay: makeBody(bank, yield* Effect.context<Tenant.Tenant>()) },
+            { deadLetterThreshold: 5 }
+          )
           const error = yield* atOnce(Effect.flip(server.call("Call", "pay")))
           assert.deepInclude(error, { _tag: "DeadLettered", attempts: 1 })
           assert.include(String(error), "move this work to an action")

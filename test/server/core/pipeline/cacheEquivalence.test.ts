@@ -209,8 +209,10 @@ const run = (steps: Steps, options: DgenServer.Options) =>
     const open = Effect.suspend(() => Effect.provideService(start(options), Scope.Scope, opened.scope))
     let server = yield* open
     // This handle never consumes the queue. It writes only through priority calls.
-    const other = yield* Effect.flatMap(otherTenantLayer, (context) =>
-      inTenant(context)(start({ ...options, consume: false })))
+    const other = yield* Effect.flatMap(
+      otherTenantLayer,
+      (context) => inTenant(context)(start({ ...options, consume: false }))
+    )
     const results: Array<string> = []
     const recordResult = (effect: Effect.Effect<unknown, { readonly _tag: string }>) =>
       Effect.map(Effect.exit(effect), (exit) => {
@@ -229,9 +231,9 @@ const run = (steps: Steps, options: DgenServer.Options) =>
           yield* recordResult(server.cast("Put", payload))
           break
         case "Puts":
-          yield* recordResult(server.castAll([0, 1, 2, 3].map((i) =>
-            ["Put", { ...payload, n: payload.n + i }] as const
-          )))
+          yield* recordResult(
+            server.castAll([0, 1, 2, 3].map((i) => ["Put", { ...payload, n: payload.n + i }] as const))
+          )
           break
         case "priority":
           yield* recordResult(server.priorityCall("Ask", payload))

@@ -171,11 +171,10 @@ it.live(
     const expected = { _tag: "Overloaded", server: "Shop", tuid: "public", tag: "Buy", waitedMillis: 10 } as const
     const post = Effect.provide(HttpClient.post("/buy/public"), yield* Layer.build(HttpLive))
     const response = yield* until(post, ({ status }) => status !== 504)
-    assert.deepStrictEqual([response.status, response.headers["retry-after"], yield* response.json], [
-      503,
-      "1",
-      expected
-    ])
+    assert.deepStrictEqual(
+      [response.status, response.headers["retry-after"], yield* response.json],
+      [503, "1", expected]
+    )
 
     const Rpcs = DgenProxy.toRpcGroup(Shop, exposure)
     const rpc = yield* Effect.provide(RpcTest.makeClient(Rpcs), DgenProxyServer.layerRpcHandlers(Shop))

@@ -64,10 +64,10 @@ storeSuite((name, backend) => {
         const drop = Admin.indexes.drop("User", "email", 1)
         const fiber = yield* Effect.forkChild(inTenant(tenant)(drop))
         yield* Effect.andThen(Deferred.await(stuck), Fiber.interrupt(fiber))
-        assert.deepStrictEqual([yield* statuses, yield* Current.lookUp("ada@")], [
-          "email dropping, tags unindexed",
-          "not ready: unregistered"
-        ])
+        assert.deepStrictEqual(
+          [yield* statuses, yield* Current.lookUp("ada@")],
+          ["email dropping, tags unindexed", "not ready: unregistered"]
+        )
         yield* Effect.all([Current.write("eve", "late@"), Current.write("new", "new@")])
         assert.deepStrictEqual(yield* findings, [])
         yield* Current.User.purge({ prefix: ["ada"] })

@@ -163,11 +163,10 @@ storeSuite((name, backend) => {
               Effect.catchTag("NameNotFound", () => Effect.succeed(false))
             )
           const [good, bad] = recorder.runs
-          assert.deepStrictEqual([yield* remove(good!.id), yield* remove(bad!.id), yield* remove(bad!.id)], [
-            false,
-            true,
-            false
-          ])
+          assert.deepStrictEqual(
+            [yield* remove(good!.id), yield* remove(bad!.id), yield* remove(bad!.id)],
+            [false, true, false]
+          )
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition, { limit: 1 }), 1)
           assert.strictEqual(yield* Admin.durableActions.removeAll(definition), 2)
           assert.deepInclude(yield* actionCounts(definition), { pending: 0, running: 0, finished: 1, dead: 0 })

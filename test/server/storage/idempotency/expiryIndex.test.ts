@@ -134,9 +134,13 @@ test("damaged entries, and one that is due before its record, are deleted and fr
   yield* Effect.andThen(run(), pay("key"))
   const { prefix } = yield* index
   const [shard] = Tuple.unpack((yield* rowsUnder(prefix))[0]!.key, prefix.length)
-  const entries = [[shard!, 1, tuid, "key"], [shard!, 1, tuid], [shard!, "soon"], [shard!, NaN, tuid, "key"], [
-    "no shard"
-  ]]
+  const entries = [
+    [shard!, 1, tuid, "key"],
+    [shard!, 1, tuid],
+    [shard!, "soon"],
+    [shard!, NaN, tuid, "key"],
+    ["no shard"]
+  ]
   yield* overwrite(entries.map((entry) => ({ op: "set", key: Tuple.pack(entry, prefix), value: new Uint8Array(0) })))
   yield* Effect.sleep("59 minutes")
   assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 0])

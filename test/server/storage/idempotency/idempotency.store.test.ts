@@ -74,9 +74,12 @@ storeSuite((name, backend) => {
             const checkout = yield* client
             yield* checkout.cast("Note", { item: "a", times: 1 }, { idempotencyKey: key })
             yield* castTx("a", key)
-            yield* checkout.castAll([["Note", { item: "a", times: 1 }, { idempotencyKey: key }], ["Bare", undefined, {
-              idempotencyKey: "bare"
-            }]])
+            yield* checkout.castAll([
+              ["Note", { item: "a", times: 1 }, { idempotencyKey: key }],
+              ["Bare", undefined, {
+                idempotencyKey: "bare"
+              }]
+            ])
             yield* checkout.castLater("Note", { item: "a", times: 1 }, { delay: 0, idempotencyKey: key })
             yield* checkout.cast("Bare", undefined, { idempotencyKey: "bare" })
             yield* start()

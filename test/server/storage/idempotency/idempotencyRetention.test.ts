@@ -88,11 +88,11 @@ describe("idempotency retention", () => {
           )
           yield* server.call("Count")
         }))
-        const problems = Effect.map(Admin.tenants.problems(), ({ items }) =>
-          items.filter(({ _tag }) => _tag === "droppedCasts"))
-        const counters = Tenant.transact(withAttempt((tx) =>
-          DroppedCasts.in(tx.prefix, ["Checkout"]).range(tx)
-        ))
+        const problems = Effect.map(
+          Admin.tenants.problems(),
+          ({ items }) => items.filter(({ _tag }) => _tag === "droppedCasts")
+        )
+        const counters = Tenant.transact(withAttempt((tx) => DroppedCasts.in(tx.prefix, ["Checkout"]).range(tx)))
         const start = yield* Clock.currentTimeMillis
         yield* dropCast
         assert.strictEqual((yield* Metric.value(getServerMetrics("Checkout").droppedCasts)).count, 1)

@@ -154,10 +154,11 @@ export const kinds = {
       : never,
     castTx: (item: string, key?: string) =>
       Tenant.transact(
-        HostedCheckout.castTx("Note", { item, times: 1 }, {
-          tuid,
-          ...(key === undefined ? {} : { idempotencyKey: key })
-        })
+        HostedCheckout.castTx(
+          "Note",
+          { item, times: 1 },
+          { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) }
+        )
       ),
     queue: HostedCheckout.queue({ tuid })
   }

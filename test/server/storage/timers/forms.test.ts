@@ -32,11 +32,14 @@ describe.each([true, false])("the forms of an agenda (hosted: %s)", (hosted) => 
       yield* Effect.forkScoped(Stream.runForEach(newer.changes, (state) => Effect.sync(() => seen = state?.rung ?? [])))
       const rung: Array<string> = []
       // The number of ids and the largest padding of a round, and the form in which it ends.
-      const rounds = [[3, 0, "packed"], [9, 0, "split"], [4, 0, "packed"], [2, 200_000, "split"], [3, 900, "split"], [
-        2,
-        0,
-        "packed"
-      ]] as const
+      const rounds = [
+        [3, 0, "packed"],
+        [9, 0, "split"],
+        [4, 0, "packed"],
+        [2, 200_000, "split"],
+        [3, 900, "split"],
+        [2, 0, "packed"]
+      ] as const
       for (const [round, [idCount, padding, form]] of rounds.entries()) {
         const start = (yield* Clock.currentTimeMillis) + 10_000
         let timers: Array<{ id: string; text: string; at: number }> = []

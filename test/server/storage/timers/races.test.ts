@@ -50,11 +50,10 @@ describe("a hosted server", () => {
   const { cancel, cast, run, rungSoon, set, split } = fixture(true)
 
   for (
-    const [kind, commit, prepare] of [["ordinary", transact, split], [
-      "caller-managed",
-      callerManaged,
-      Effect.void
-    ]] as const
+    const [kind, commit, prepare] of [
+      ["ordinary", transact, split],
+      ["caller-managed", callerManaged, Effect.void]
+    ] as const
   ) {
     race(`a timer fires on time if the alarm that its ${kind} transaction relied on has moved`, function*() {
       yield* Effect.all([prepare, transact(Effect.all([set("first", 500), set("last")])), run])

@@ -22,16 +22,17 @@ const records = (kind: Entry["kind"]): Goal => ({ journal }) => journal.some((en
 const isSameId = (a: Entry, b: Entry) => "id" in a && "id" in b && a.id === b.id
 
 /** The journal has an entry of the first kind, and later a related one of the second kind. */
-const leadsTo = <A extends Entry["kind"], B extends Entry["kind"]>(
-  first: A,
-  second: B,
-  isRelated: (a: EntryOf<A>, b: EntryOf<B>) => boolean = isSameId
-): Goal =>
-({ journal }) =>
-  journal.some((a, at) =>
-    a.kind === first &&
-    journal.slice(at + 1).some((b) => b.kind === second && isRelated(a as EntryOf<A>, b as EntryOf<B>))
-  )
+const leadsTo =
+  <A extends Entry["kind"], B extends Entry["kind"]>(
+    first: A,
+    second: B,
+    isRelated: (a: EntryOf<A>, b: EntryOf<B>) => boolean = isSameId
+  ): Goal =>
+  ({ journal }) =>
+    journal.some((a, at) =>
+      a.kind === first &&
+      journal.slice(at + 1).some((b) => b.kind === second && isRelated(a as EntryOf<A>, b as EntryOf<B>))
+    )
 
 const FEATURES: Record<Feature, Goal> = {
   "timers": leadsTo("timer set", "handled"),

@@ -23,8 +23,10 @@ it.live("no call times out while two hosts on a distant store remove the keys of
       let [sent, failed] = [0, 0]
       const call = Effect.gen(function*() {
         const counter = yield* Counter.client({ tuid: [yield* Random.nextIntBetween(0, 1_500)] })
-        yield* Effect.catch(counter.call("Add", undefined, { idempotencyKey: `${sent++}` }), () =>
-          Effect.sync(() => failed++))
+        yield* Effect.catch(
+          counter.call("Add", undefined, { idempotencyKey: `${sent++}` }),
+          () => Effect.sync(() => failed++)
+        )
       })
       const callers = Effect.replicateEffect(Effect.forever(call), 20, { concurrency: "unbounded" })
       for (const name of ["first", "second"]) {

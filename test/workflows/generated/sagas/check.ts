@@ -39,9 +39,8 @@ const rulesOfNode = ({ root }: Saga, end: End, name: string, observation: Observ
   const isBooking = nodesOf(root).some((node) => node.kind === "booking" && node.name === name)
   const isListed = has(history, "listed")
   if (status === "succeeded") {
-    const warnings = logs.filter((log) =>
-      log.includes(id) && /may be in effect/.test(log) && log.includes(`"${name}"`)
-    ).length
+    const warnings =
+      logs.filter((log) => log.includes(id) && /may be in effect/.test(log) && log.includes(`"${name}"`)).length
     const isHeld = provider.countApplied(execution, name) > 0 && !names.includes(name)
     const isUnused = isHeld || isUnanswered(history)
     return {

@@ -47,8 +47,10 @@ interface World {
 const send = ({ isDead, journal }: World, name: string, work: string, keyName = name) =>
   Activity.make({
     name,
-    execute: Effect.flatMap(DgenWorkflow.idempotencyKey(keyName), (key) =>
-      isDead() ? Effect.never : Effect.sync(() => void getOrCreate(ledgerOf(journal), key, () => work)))
+    execute: Effect.flatMap(
+      DgenWorkflow.idempotencyKey(keyName),
+      (key) => isDead() ? Effect.never : Effect.sync(() => void getOrCreate(ledgerOf(journal), key, () => work))
+    )
   })
 
 export const Line = Workflow.make("Line", {

@@ -89,12 +89,12 @@ export const makeProvider = (journal: Journal) =>
         }))
 
     const undo = (request: Request, receipt?: number) =>
-      serve("undo", request, (call) =>
-        receive(call, () =>
-          undos.push({ ...request, ...receipt !== undefined && { receipt } })))
-        .pipe(Effect.mapError((cause) =>
-          cause instanceof Declined ? new Jobs.PermanentFailure({ cause }) : cause
-        ))
+      serve(
+        "undo",
+        request,
+        (call) => receive(call, () => undos.push({ ...request, ...receipt !== undefined && { receipt } }))
+      )
+        .pipe(Effect.mapError((cause) => cause instanceof Declined ? new Jobs.PermanentFailure({ cause }) : cause))
 
     const count = (lines: ReadonlyArray<Pick<Line, "execution" | "name">>) => (execution: string, name: string) =>
       lines.filter((line) => line.execution === execution && line.name === name).length

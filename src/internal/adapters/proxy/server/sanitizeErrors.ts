@@ -55,8 +55,10 @@ const logWithId = (
     const subject = `${server} ${formatValue(address)}`
     const text = `${subject}: the proxied request for "${tag}" failed. The client received the error id ${id}`
     const log = logUnlessRepeated("Error", text, cause, { kind: `proxy ${server} ${tag}`, id })
-    return Effect.map(Effect.annotateLogs(log, { server, tag, id }), (loggedId) =>
-      makeError({ server, tag, id: loggedId }))
+    return Effect.map(
+      Effect.annotateLogs(log, { server, tag, id }),
+      (loggedId) => makeError({ server, tag, id: loggedId })
+    )
   })
 
 /** Returns the error that may be sent to the client for a cause. An interruption is propagated unchanged. */

@@ -225,8 +225,12 @@ const acquireSubscriber = ({ openSubscriptions }: Serving, { limits, server, tag
   const acquire = Effect.flatMap(Random.nextBetween(MIN_LIFETIME, 1), (fraction) =>
     Effect.withFiber((fiber) => {
       if (open.size === max) return Effect.fail(new TooManySubscriptions({ server, tag, limit: max }))
-      const subscriber: Subscriber = new Subscriber(fiber, maxBytes, fraction * lifetimeMillis, () =>
-        open.delete(subscriber))
+      const subscriber: Subscriber = new Subscriber(
+        fiber,
+        maxBytes,
+        fraction * lifetimeMillis,
+        () => open.delete(subscriber)
+      )
       open.add(subscriber)
       return Effect.succeed(subscriber)
     }))

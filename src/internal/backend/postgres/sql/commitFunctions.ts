@@ -171,8 +171,8 @@ const lockPartitions = (schema: string): string => `
       IF newest IS NULL THEN
         INSERT INTO ${schema}.conflict_log (partition, version, committed_at, has_special_keys)
           VALUES (a_partitions[n], 0, clock_timestamp(), ${hasKeys(schema, "hot_keys", "key")} OR ${
-  hasKeys(schema, "long_keys", "prefix")
-})
+            hasKeys(schema, "long_keys", "prefix")
+          })
           RETURNING version, committed_at, oldest_version, has_special_keys INTO newest, newest_time, oldest, had_special_keys;
       END IF;
     END IF; ${checkConflicts(schema)}
@@ -185,8 +185,11 @@ const lockPartitions = (schema: string): string => `
   END LOOP;`
 
 /** Builds a condition that is true if the partition `n` has a key in the `column` of a table. */
-const hasKeys = (schema: string, table: string, column: string): string =>
-  `a_partitions[n] IS NOT DISTINCT FROM (SELECT substr(t.${column}, 1, length(a_partitions[n])) FROM ${schema}.${table} t
+const hasKeys = (
+  schema: string,
+  table: string,
+  column: string
+): string => `a_partitions[n] IS NOT DISTINCT FROM (SELECT substr(t.${column}, 1, length(a_partitions[n])) FROM ${schema}.${table} t
     WHERE t.${column} >= a_partitions[n] ORDER BY t.${column} LIMIT 1)`
 
 /**
@@ -302,8 +305,8 @@ DECLARE
 BEGIN ${BEGIN_READ_COMMITTED} ${MAKE_SYNCHRONOUS}
   result := ${schema}.apply_commit(a_may_release_early, a_incarnation, a_locks, a_partitions, a_read_partition, a_min_version,
     a_summary, ${names(REQUEST_SIGNATURE)}, ${names(SPECULATION_SIGNATURE)}, ${
-  names(MERGE_SIGNATURE)
-}, a_has_special_keys);
+      names(MERGE_SIGNATURE)
+    }, a_has_special_keys);
   IF ${settingIs("synchronous_commit", "off")} THEN
     COMMIT AND CHAIN;
     BEGIN

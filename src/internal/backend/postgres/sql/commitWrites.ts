@@ -75,8 +75,10 @@ const WRITES = "(SELECT unnest(a_write_keys) k, unnest(a_write_values) v)"
 const ADDS = "(SELECT unnest(a_add_keys) k, unnest(a_add_operands) v)"
 
 /** Builds the statement that fills in the versionstamp of write `n`: the commit version and its request's index. */
-const stamp = (bytes: string, position: string): string =>
-  `${bytes} := overlay(${bytes} PLACING int8send(commit_version) || int2send((a_write_requests[n] - 1)::int2)
+const stamp = (
+  bytes: string,
+  position: string
+): string => `${bytes} := overlay(${bytes} PLACING int8send(commit_version) || int2send((a_write_requests[n] - 1)::int2)
         FROM ${position})`
 
 const FILL_VERSIONSTAMPS = `
@@ -111,8 +113,8 @@ const clearRanges = (schema: string, applied: number): string => `
         WHERE statuses[w.i] = ${applied}),
       short_rows AS (DELETE FROM ${schema}.data d USING c WHERE d.key >= c.b AND d.key < c.e
         AND d.key NOT IN (SELECT w.k FROM ${WRITES} w WHERE w.k IS NOT NULL AND w.v IS NOT NULL) ${
-  deleteHotValues(schema)
-}),
+          deleteHotValues(schema)
+        }),
       long_rows AS (DELETE FROM ${schema}.long_keys d USING c WHERE ${longKeysBetween("c.b", "c.e")})
     SELECT array_agg(c.b), array_agg(c.e) INTO cleared_begins, cleared_ends FROM c;
   END IF;`

@@ -125,8 +125,8 @@ BEGIN
     width := CASE WHEN code IN (196, 217) THEN 1 WHEN code IN (197, 218, 220, 222) THEN 2
       WHEN code IN (198, 201, 210, 219, 221, 223) THEN 4 WHEN code = 203 THEN 8 ELSE 0 END;
     n := CASE WHEN width > 0 THEN ${
-  toBigint("substr(a, at + 2, width)")
-} WHEN code < 160 THEN code & 15 ELSE code & 31 END;
+      toBigint("substr(a, at + 2, width)")
+    } WHEN code < 160 THEN code & 15 ELSE code & 31 END;
     size := CASE WHEN code BETWEEN 160 AND 191 OR code IN (196, 197, 198, 217, 218, 219) THEN n WHEN code = 201 THEN n + 1 END;
     at := at + 1 + width;
     IF skip > 0 THEN skip := skip - 1; ELSE

@@ -33,8 +33,7 @@ export const fromHotRow = (s: string, key: string, condition = "true"): string =
   `FROM ${s}.hot_values h WHERE h.key = ${key} AND ${condition} ORDER BY h.generation DESC LIMIT 1`
 
 /** Builds a subquery with the `key` and `value` of every key that exists and is not in `long_keys`. */
-export const entries = (s: string): string =>
-  `(SELECT d.key, COALESCE(d.value, h.value) AS value FROM ${s}.data d
+export const entries = (s: string): string => `(SELECT d.key, COALESCE(d.value, h.value) AS value FROM ${s}.data d
     LEFT JOIN LATERAL (SELECT h.value ${fromHotRow(s, "d.key", "d.value IS NULL")}) h ON true
     WHERE COALESCE(d.value, h.value) IS NOT NULL)`
 
@@ -61,8 +60,14 @@ END $$`
  * The commit's `version` becomes the new generation every `GENERATION_WRITES` writes. It also does if the generation is
  * in the older half of the conflict log, which begins at `oldest`, so that (3) does not delete a key that is in use.
  */
-export const writeHot = (s: string, key: string, row: string, value: string, version: string, oldest: string): string =>
-  `UPDATE ${s}.hot_values u SET value = ${value}, writes = (u.writes + 1) % ${GENERATION_WRITES},
+export const writeHot = (
+  s: string,
+  key: string,
+  row: string,
+  value: string,
+  version: string,
+  oldest: string
+): string => `UPDATE ${s}.hot_values u SET value = ${value}, writes = (u.writes + 1) % ${GENERATION_WRITES},
       generation = CASE WHEN u.writes = 0 OR u.generation < (${oldest} + ${version}) / 2 THEN ${version} ELSE u.generation END
     WHERE u.ctid = COALESCE(${row}, (SELECT h.ctid ${fromHotRow(s, key)}))`
 

@@ -38,8 +38,7 @@ export const IS_SET_READ_ONLY_SQL =
 const dataFile = (schema: string): string => `pg_relation_filepath(${Literals.text(`${schema}.data`)})`
 
 /** Builds the clauses that select the row `i` of `incarnation` if no restart or restore has followed it. */
-export const fromValidIncarnation = (schema: string): string =>
-  `FROM ${schema}.incarnation i, ${schema}.meta m
+export const fromValidIncarnation = (schema: string): string => `FROM ${schema}.incarnation i, ${schema}.meta m
     WHERE i.started_at = pg_postmaster_start_time() AND i.meta_xmin = m.xmin AND i.data_file = ${dataFile(schema)}`
 
 /**

@@ -25,19 +25,26 @@ export const coarseRange = (schema: string, begin: string, end: string): string 
  * Builds the range of the keys that the mutation `w` can write. The placeholder of a versionstamp is greater than every
  * versionstamp.
  */
-export const writtenRange = (schema: string): string =>
-  `CASE w.op WHEN 'clearRange' THEN ${schema}.key_range(w.key, w.value)
+export const writtenRange = (
+  schema: string
+): string => `CASE w.op WHEN 'clearRange' THEN ${schema}.key_range(w.key, w.value)
     WHEN 'versionstampedKey' THEN ${schema}.key_range(substring(w.key FOR w.stamp), w.key, '[]')
     ELSE ${schema}.key_range(w.key, w.key, '[]') END`
 
 /** Builds the coarse ranges of the keys that an array of mutations can write. */
-export const writtenKeys = (schema: string, writes: string): string =>
-  `(SELECT COALESCE(range_agg(${coarseRange(schema, "lower(r.keys)", "upper(r.keys)")}), '{}')
+export const writtenKeys = (
+  schema: string,
+  writes: string
+): string => `(SELECT COALESCE(range_agg(${coarseRange(schema, "lower(r.keys)", "upper(r.keys)")}), '{}')
     FROM (SELECT ${writtenRange(schema)} keys FROM unnest(${writes}) w) r)`
 
 /** Builds an array of the mutations in the column `writes` of the rows `r` that satisfy `condition`, in order. */
-export const collectWrites = (schema: string, table: string, condition: string, order: string): string =>
-  `ARRAY(SELECT (w.op, w.key, w.value, w.stamp)::${schema}.mutation FROM ${table} r, unnest(r.writes) WITH ORDINALITY w
+export const collectWrites = (
+  schema: string,
+  table: string,
+  condition: string,
+  order: string
+): string => `ARRAY(SELECT (w.op, w.key, w.value, w.stamp)::${schema}.mutation FROM ${table} r, unnest(r.writes) WITH ORDINALITY w
     WHERE ${condition} ORDER BY ${order}, w.ordinality)`
 
 /**

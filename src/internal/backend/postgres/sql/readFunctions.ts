@@ -76,8 +76,10 @@ export const longKeysBetween = (begin: string, end: string): string =>
 export const PENDING_ROW = "-2"
 
 /** Builds the newest version of a partition, or 0. */
-export const newestVersion = (s: string, partition: string): string =>
-  `COALESCE((SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = ${partition}
+export const newestVersion = (
+  s: string,
+  partition: string
+): string => `COALESCE((SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = ${partition}
     ORDER BY g.version DESC LIMIT 1), 0)`
 
 /**

@@ -125,8 +125,9 @@ const replaceStatements = (s: string): ReadonlyArray<string> =>
  * Builds a query for the `oldest` and the `newest` revision of a store's routines. Unlike the column `prosrc`,
  * `pg_get_functiondef` shows a replacement that has committed after the transaction's snapshot was taken.
  */
-const revisionsSql = (schema: string): string =>
-  `SELECT coalesce(min(revision), 0) AS oldest, coalesce(max(revision), 0) AS newest FROM (
+const revisionsSql = (
+  schema: string
+): string => `SELECT coalesce(min(revision), 0) AS oldest, coalesce(max(revision), 0) AS newest FROM (
     SELECT substring(pg_get_functiondef(p.oid) FROM '/[*] ${REVISION_LABEL} ([0-9]{1,9}) ')::int AS revision
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
     WHERE n.nspname = ${Literals.text(schema)} AND strpos(p.prosrc, '${REVISION_LABEL}') > 0) r`

@@ -19,8 +19,12 @@ export const key = (prefix: string, ...elements: Tuple.Tuple): string =>
   `(${prefix} || ${bytesSql(Tuple.pack(elements))})`
 
 /** Builds a query for the rows from `begin` to `end`, in `data` and in `long_keys` (keys too long for an index). */
-export const rowsSql = (schema: string, begin: string, end: string, limit: string | number = "ALL"): string =>
-  `((SELECT d.key, d.value FROM ${entries(schema)} d WHERE d.key >= ${begin} AND d.key < ${end}
+export const rowsSql = (
+  schema: string,
+  begin: string,
+  end: string,
+  limit: string | number = "ALL"
+): string => `((SELECT d.key, d.value FROM ${entries(schema)} d WHERE d.key >= ${begin} AND d.key < ${end}
     ORDER BY d.key LIMIT ${limit}) UNION ALL
   (SELECT d.key, d.value FROM ${schema}.long_keys d WHERE ${
     longKeysBetween(begin, end)
@@ -57,8 +61,10 @@ export const makeBuilders = (schema: string) => {
    */
   const children = (prefix: string, after = `(substr(w.key, 1, w.next) || ${FF})`) => {
     // The recursion `w` walks from one element to the next: it finds the first row `f`, and decodes its element `e`.
-    const step = (from: string, begin: string) =>
-      `SELECT f.key, f.value, e.next, e.element FROM ${from} ${firstRow(begin, `(${prefix} || ${FF})`)} f,
+    const step = (
+      from: string,
+      begin: string
+    ) => `SELECT f.key, f.value, e.next, e.element FROM ${from} ${firstRow(begin, `(${prefix} || ${FF})`)} f,
         ${schema}.decode_element(f.key, length(${prefix})) e`
     return `LATERAL (WITH RECURSIVE w AS (${step("", `(${prefix} || ${ZERO})`)} UNION ALL ${step("w, LATERAL", after)})
       SELECT w.key, w.value, w.element, ${schema}.to_name(w.element) AS name, substr(w.key, 1, w.next) AS prefix,

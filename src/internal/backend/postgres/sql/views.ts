@@ -102,8 +102,8 @@ const jobsQuery = (schema: string): string => {
     `${count("f.n[8]")} AS attempts,
         ${time("f.n[10]")} AS added_at, ${time("f.n[5]")} AS scheduled_at,
         ${endedAt} AS ended_at, ${count("f.n[14]")} AS data_bytes, (${hasCancel("job")} OR ${
-      hasCancel("run")
-    }) IS TRUE AS is_cancelled
+          hasCancel("run")
+        }) IS TRUE AS is_cancelled
       FROM ${names("j")}, ${children(key("n.prefix", "job"))} c, LATERAL (SELECT g.numbers AS n,
         CASE g.numbers[2] ${stateNames} END AS state FROM ${fields("c.value", 14)} g) f,
         ${once(`(${fields("c.value", 17)}).rest`)} o WHERE NOT ${IS_WORKFLOW}`
@@ -127,8 +127,7 @@ const jobCountsQuery = (schema: string): string => {
       WHERE NOT ${IS_WORKFLOW}`
 }
 
-const workflowsQuery = (schema: string): string =>
-  `SELECT t.tenant, ${workflowName(schema)} AS workflow,
+const workflowsQuery = (schema: string): string => `SELECT t.tenant, ${workflowName(schema)} AS workflow,
         ${oldestDue(schema)} AS oldest_due_at
       FROM ${makeBuilders(schema).names("j")} WHERE ${IS_WORKFLOW}`
 

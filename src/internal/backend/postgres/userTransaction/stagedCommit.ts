@@ -77,8 +77,8 @@ BEGIN
     stored := stored || ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (read_keys) FOR SHARE);
     SELECT max(lower(p.ids)) INTO last_seen FROM (SELECT r.ids FROM ${s}.pending_commits r
       WHERE ${isPendingIn(s, "a_partition")} AND r.keys && (SELECT range_agg(${
-  coarseRange(s, "k", "k")
-}) FROM unnest(written) k) FOR SHARE) p;
+        coarseRange(s, "k", "k")
+      }) FROM unnest(written) k) FOR SHARE) p;
   END IF;
   RETURN ${s}.is_unwritten(a_lock, a_partition,
     ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest = '' UNION (SELECT unnest(written) EXCEPT SELECT unnest(stored))

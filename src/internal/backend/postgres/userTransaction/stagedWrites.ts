@@ -103,8 +103,8 @@ BEGIN
     SELECT sha256(d.key) || sha256(d.value) item FROM ${entries(s)} d WHERE d.key >= a_begin AND d.key < a_end UNION ALL
     SELECT sha256(d.key) || sha256(d.value) FROM ${s}.long_keys d WHERE ${longKeysBetween("a_begin", "a_end")} UNION ALL
     SELECT sha256(int8send(lower(r.ids))) FROM ${s}.pending_commits r WHERE a_pending && ${
-  coarseRange(s, "a_begin", "a_end")
-}
+      coarseRange(s, "a_begin", "a_end")
+    }
       AND ${isPendingIn(s, "a_partition")} AND r.keys && ${coarseRange(s, "a_begin", "a_end")}) r);
 END $$`
 
@@ -133,8 +133,9 @@ BEGIN
 END $$`
 
 /** Builds the reads of a request, which is a JSON array of `[begin, end, limit, direction]`. */
-const readsOf = (request: string): string =>
-  `(SELECT b, e, e = b || decode('00', 'hex') is_point, (j->>2)::bigint l, (j->>3)::int direction
+const readsOf = (
+  request: string
+): string => `(SELECT b, e, e = b || decode('00', 'hex') is_point, (j->>2)::bigint l, (j->>3)::int direction
     FROM json_array_elements(${request}) q (j), decode(j->>0, 'hex') b, decode(j->>1, 'hex') e)`
 
 /**
@@ -153,8 +154,7 @@ const readsOf = (request: string): string =>
 const readInSnapshotFunction = (s: string): string => {
   const isPending = isPendingIn(s, "a_partition")
   const overlaps = `r.partition = a_partition AND r.keys && coarse_keys AND read_keys && ${writtenRange(s)}`
-  const toJson = (writes: string) =>
-    `(SELECT COALESCE(json_agg(json_build_array(w.op, encode(w.key, 'hex'),
+  const toJson = (writes: string) => `(SELECT COALESCE(json_agg(json_build_array(w.op, encode(w.key, 'hex'),
       CASE WHEN w.op <> 'versionstampedKey' THEN encode(w.value, 'hex') END, w.stamp)), '[]')
     FROM unnest(${s}.merge_writes(${writes})) w)`
   return `
@@ -221,8 +221,8 @@ BEGIN
   IF current_setting('transaction_isolation') = 'serializable' THEN
     SELECT CASE WHEN bool_and(q.is_point AND length(q.b) <= ${MAX_INDEXED_KEY_BYTES}) THEN ${s}.is_unwritten(a_lock::bigint,
         decode(a_partition, 'hex'), array_agg(q.b), range_agg(${
-  coarseRange(s, "q.b", "q.b")
-}), 0::bigint) ELSE false END
+          coarseRange(s, "q.b", "q.b")
+        }), 0::bigint) ELSE false END
       INTO is_unwritten FROM ${readsOf("a_reads::json")} q;
   END IF;
   PERFORM set_config(${READS_SETTING},

@@ -112,15 +112,16 @@ const awaitEarlyReply = (server: ServerInstance, call: PendingCall): EncodedRepl
   Effect.filterOrElse(awaitReply(server, call), (reply) => !Replies.isInProgress(reply), () => Effect.never)
 
 /** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
-export const makeOneWayMethod = (server: ServerInstance, kind: MessageKind, operation: string) =>
-(
-  tag: string,
-  payload?: unknown
-) => {
-  const checked = Effect.fromResult(checkMessage(server, [kind], operation, tag, payload))
-  const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
-  return guardOperation(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
-}
+export const makeOneWayMethod =
+  (server: ServerInstance, kind: MessageKind, operation: string) =>
+  (
+    tag: string,
+    payload?: unknown
+  ) => {
+    const checked = Effect.fromResult(checkMessage(server, [kind], operation, tag, payload))
+    const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
+    return guardOperation(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
+  }
 
 /** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */
 const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: CheckedMessage) {

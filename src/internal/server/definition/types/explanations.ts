@@ -64,9 +64,10 @@ type Impurity<Result> = [Extract<Result, PromiseLike<unknown>>] extends [never]
 type ErrorName<E> = E extends { readonly _tag: infer Tag extends string } ? Tag : "an error without a _tag"
 
 /** The explanation for errors `E` with which a handler must not fail. */
-type Failure<E, Remedy extends string> = `can fail with ${BackendError extends E
-  ? unknown extends E ? ErrorName<E> : "an error of a client or of the store"
-  : ErrorName<E>}: catch it, or ${Remedy}`
+type Failure<E, Remedy extends string> = `can fail with ${
+  BackendError extends E ? unknown extends E ? ErrorName<E> : "an error of a client or of the store"
+    : ErrorName<E>
+}: catch it, or ${Remedy}`
 
 type WrongKeys<Actual, Expected> = [Actual, Expected] extends [object, Record<string, unknown>]
   ? string extends keyof Expected ? never
@@ -83,7 +84,8 @@ type ReplyMistake<Value, Success> = [Value] extends [Success] ? never
 
 type UnknownProperty<Actual, State> = `returns a state with the unknown property ${
   & UnknownProperties<Actual, State>
-  & string}: remove it, or add it to the schema`
+  & string
+}: remove it, or add it to the schema`
 
 type StateMistake<Actual, State> = `returns a state ${Mismatch<Actual, State>}: make it match the state schema`
 
@@ -133,11 +135,13 @@ type ResultMistake<Result, Allowed, Message, State, Name extends string, IsPure>
 export type HandlerMistakes<H, Expected, M, State, Name extends string, IsPure> = 0 extends 1 & H ? never : {
   [T in keyof H & keyof Expected & keyof M & string]: Or<
     IsPure extends true ? ServiceMistake<`the handler of ${T}`, Returned<H[T]>> : never,
-    `the handler of ${T} ${Or<
-      0 extends 1 & H[T] ? never : [H[T]] extends [Expected[T]] ? never
-      : ResultMistake<Returned<H[T]>, SuccessIn<Returned<Expected[T]>>, M[T], State, Name, IsPure>,
-      UnknownInOutcome<SuccessIn<Returned<H[T]>>, State>
-    >}`
+    `the handler of ${T} ${
+      Or<
+        0 extends 1 & H[T] ? never : [H[T]] extends [Expected[T]] ? never
+        : ResultMistake<Returned<H[T]>, SuccessIn<Returned<Expected[T]>>, M[T], State, Name, IsPure>,
+        UnknownInOutcome<SuccessIn<Returned<H[T]>>, State>
+      >
+    }`
   >
 }[keyof H & keyof Expected & keyof M & string]
 
@@ -145,15 +149,17 @@ type InitialState<Result> = Result extends At<infer S, unknown, any> ? S : Resul
 
 export type InitMistakes<I, Expected, State> = unknown extends I ? never : Or<
   ServiceMistake<"init", Returned<I>>,
-  `init ${Or<
-    [I] extends [Expected] ? never
-      : Or<
-        Impurity<Returned<I>>,
-        Returned<I> extends Effect.Effect<infer Result, any, any> ? StateMistake<InitialState<Result>, State>
-          : "is not an Effect: use Effect.succeed(state)"
-      >,
-    UnknownProperty<InitialState<SuccessIn<Returned<I>>>, State>
-  >}`
+  `init ${
+    Or<
+      [I] extends [Expected] ? never
+        : Or<
+          Impurity<Returned<I>>,
+          Returned<I> extends Effect.Effect<infer Result, any, any> ? StateMistake<InitialState<Result>, State>
+            : "is not an Effect: use Effect.succeed(state)"
+        >,
+      UnknownProperty<InitialState<SuccessIn<Returned<I>>>, State>
+    >
+  }`
 >
 
 export type ActionMistakes<H, A> = 0 extends 1 & H ? never : {

@@ -117,8 +117,10 @@ export const callTx = (
       Effect.fromResult(checkCall(recipient, tag, payload)),
       (checked) =>
         Effect.withFiber((fiber) =>
-          Effect.flatMapEager(refuseIfGateClosed(tx, fiber), () =>
-            runCall(tx, fiber.context, behaviour, recipient.keys, checked))
+          Effect.flatMapEager(
+            refuseIfGateClosed(tx, fiber),
+            () => runCall(tx, fiber.context, behaviour, recipient.keys, checked)
+          )
         )
     )
     return inSendSpan(call, recipient, "callTx", tag)

@@ -148,13 +148,16 @@ export const makeEventReader = Effect.fnUntraced(function*(
 export const streamEvents = (target: ClientTarget, options: unknown) =>
   Stream.unwrap(guardOperation(
     "events",
-    Effect.map(makeEventReader(target, options, "client"), (read) =>
-      Stream.paginate(undefined, () =>
-        Effect.flatMap(read, ({ advance, changed, entries, hasMore }) => {
-          advance(entries.length)
-          const isFollowing = changed !== undefined
-          const next = hasMore || isFollowing ? Option.some(undefined) : Option.none()
-          const wait = isFollowing && entries.length === 0 ? changed : Effect.void
-          return Effect.as(wait, [entries, next] as const)
-        })))
+    Effect.map(
+      makeEventReader(target, options, "client"),
+      (read) =>
+        Stream.paginate(undefined, () =>
+          Effect.flatMap(read, ({ advance, changed, entries, hasMore }) => {
+            advance(entries.length)
+            const isFollowing = changed !== undefined
+            const next = hasMore || isFollowing ? Option.some(undefined) : Option.none()
+            const wait = isFollowing && entries.length === 0 ? changed : Effect.void
+            return Effect.as(wait, [entries, next] as const)
+          }))
+    )
   ))

@@ -83,12 +83,15 @@ export const isRecurrence = (data: any): data is TimerRecurrence => {
   return typeof data.cron === "string" && typeof data.timeZone === "string"
 }
 
-const TimerValue = Value.fields({
-  id: Schema.String,
-  generation: Schema.Uint8Array,
-  recurrence: Schema.UndefinedOr(Schema.declare(isRecurrence)),
-  message: Schema.Uint8Array
-}, { format: FORMAT })
+const TimerValue = Value.fields(
+  {
+    id: Schema.String,
+    generation: Schema.Uint8Array,
+    recurrence: Schema.UndefinedOr(Schema.declare(isRecurrence)),
+    message: Schema.Uint8Array
+  },
+  { format: FORMAT }
+)
 
 const versionElement = Key.kind<number | bigint>((element) =>
   typeof element === "number" || typeof element === "bigint"

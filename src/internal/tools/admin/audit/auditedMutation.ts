@@ -103,8 +103,10 @@ const append = (tx: Attempt, record: Trail.AuditRecord) =>
   Effect.tap(
     Trail.appendRecord(tx, record),
     () =>
-      Effect.flatMap(isPausedIn(tx), (isPaused) =>
-        isPaused ? Effect.void : Trail.deleteExpiredRecords(tx, DELETIONS_PER_RECORD))
+      Effect.flatMap(
+        isPausedIn(tx),
+        (isPaused) => isPaused ? Effect.void : Trail.deleteExpiredRecords(tx, DELETIONS_PER_RECORD)
+      )
   )
 
 /**

@@ -44,8 +44,10 @@ const matchAgenda = (
   label: string
 ) =>
   expect(
-    Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"), (row) =>
-      Math.floor(row?.[field] ?? NaN) === millis),
+    Effect.map(
+      Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"),
+      (row) => Math.floor(row?.[field] ?? NaN) === millis
+    ),
     "orphan",
     `server ${printElement(tuid)} is listed for ${label} at a time that it does not record, ` +
       "so the entry is outdated or the server has lost data"

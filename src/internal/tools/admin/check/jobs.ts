@@ -50,8 +50,10 @@ const belongsToJob = (
     const keys = getJobKeys(tx.prefix, type)
     const id = key.at(position)
     return expect(
-      Effect.map(JobRows.of(keys).read(tx, [id], "snapshot"), (job) =>
-        job !== undefined && (!isIntact(job) || matches(job.value, keys, id, rawKey))),
+      Effect.map(
+        JobRows.of(keys).read(tx, [id], "snapshot"),
+        (job) => job !== undefined && (!isIntact(job) || matches(job.value, keys, id, rawKey))
+      ),
       "orphan",
       problem(`job ${printElement(id)}`)
     )
@@ -194,8 +196,10 @@ export const JOB_RULES = [
   ),
   rule(Heartbeats, (tx, { expect, key: [stamp], path, value: name }) =>
     expect(
-      Effect.map(Leases.in(tx.prefix, path).get(tx, name, "snapshot"), (lease) =>
-        lease !== undefined && Tuple.equalsBytes(lease.stamp, stamp)),
+      Effect.map(
+        Leases.in(tx.prefix, path).get(tx, name, "snapshot"),
+        (lease) => lease !== undefined && Tuple.equalsBytes(lease.stamp, stamp)
+      ),
       "orphan",
       "a worker's heartbeat matches no lease, so it is outdated or the lease of a running job is lost"
     )),

@@ -68,28 +68,32 @@ const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray
  * Returns a phase that checks each object of a key space, such as each job type, in a snapshot of its own. It reports
  * the object as skipped if that snapshot keeps expiring. Each object adds `checked` to the progress.
  */
-const oneByOne = <K extends Array<Tuple.Element>>(
-  space: Table.Space<any, readonly [], Readonly<K>>,
-  inspect: (tx: Attempt, ...key: K) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>,
-  scope: Finding["scope"],
-  format: (...key: K) => string,
-  checked: Partial<CheckProgress> = {}
-): Phase =>
-(from) => {
-  const inspectNextWith = (findProblems: typeof inspect) =>
-    Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage, never, Transaction> {
-      const prefix = Tuple.pack(space.elements([]), tx.prefix)
-      const { cursor, items } = yield* space.children(tx, [], { limit: 1, cursor: from && Cursor.encode(from, prefix) })
-      const key = items[0]?.key
-      const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
-      return key ? { findings: yield* findProblems(tx, ...key), checked, next } : { findings: [], next }
-    })
-  const skip = inspectNextWith((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key))))
-  // The option `maxAttempts` would also count the attempts that an outage has failed.
-  const check = (tx: Attempt) =>
-    (tx.history?.timeouts ?? 0) < MAX_EXPIRED_SNAPSHOTS ? inspectNextWith(inspect)(tx) : skip(tx)
-  return Effect.catchIf(runTransaction(check), isTooOld, () => runTransaction(skip))
-}
+const oneByOne =
+  <K extends Array<Tuple.Element>>(
+    space: Table.Space<any, readonly [], Readonly<K>>,
+    inspect: (tx: Attempt, ...key: K) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>,
+    scope: Finding["scope"],
+    format: (...key: K) => string,
+    checked: Partial<CheckProgress> = {}
+  ): Phase =>
+  (from) => {
+    const inspectNextWith = (findProblems: typeof inspect) =>
+      Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage, never, Transaction> {
+        const prefix = Tuple.pack(space.elements([]), tx.prefix)
+        const { cursor, items } = yield* space.children(tx, [], {
+          limit: 1,
+          cursor: from && Cursor.encode(from, prefix)
+        })
+        const key = items[0]?.key
+        const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
+        return key ? { findings: yield* findProblems(tx, ...key), checked, next } : { findings: [], next }
+      })
+    const skip = inspectNextWith((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key))))
+    // The option `maxAttempts` would also count the attempts that an outage has failed.
+    const check = (tx: Attempt) =>
+      (tx.history?.timeouts ?? 0) < MAX_EXPIRED_SNAPSHOTS ? inspectNextWith(inspect)(tx) : skip(tx)
+    return Effect.catchIf(runTransaction(check), isTooOld, () => runTransaction(skip))
+  }
 
 const checkPageOfServers = pageByPage(checkServerPage)
 

@@ -185,8 +185,10 @@ export const scheduleOperations = {
     pin: ({ at, name, type }) =>
       at !== undefined
         ? Effect.succeed({})
-        : withExistingType(type, (model) =>
-          Effect.map(ScheduleAdmin.readFreeTime(model, name), (requestedAt) => ({ requestedAt }))),
+        : withExistingType(
+          type,
+          (model) => Effect.map(ScheduleAdmin.readFreeTime(model, name), (requestedAt) => ({ requestedAt }))
+        ),
     run: ({ name, type, ...options }) => withExistingType(type, (model) => ScheduleAdmin.run(options)(model, name)),
     warn: ({ name, type, ...options }) =>
       withExistingType(type, (model) => ScheduleAdmin.warnOfRun(options)(model, name)),

@@ -267,11 +267,12 @@ export const pages = <I, P extends Page<unknown>, E>(
 }
 
 /** Returns the `listAll` function of a list. */
-export const toStream = <I, P extends Page<unknown>, E, Args extends Input.Arguments, Opts>(
-  operation: List<string, I, P, E, Services, Args, Opts>
-): Input.Call<Args, Opts, Stream.Stream<P["items"][number], E | InvalidOption | BackendError, Tenant>> =>
-(...parameters) =>
-  Stream.unwrap(Effect.map(
-    Input.decodeCall(operation, parameters),
-    (input: any) => streamRows(pages(operation, input), input.limit, input.cursor)
-  ))
+export const toStream =
+  <I, P extends Page<unknown>, E, Args extends Input.Arguments, Opts>(
+    operation: List<string, I, P, E, Services, Args, Opts>
+  ): Input.Call<Args, Opts, Stream.Stream<P["items"][number], E | InvalidOption | BackendError, Tenant>> =>
+  (...parameters) =>
+    Stream.unwrap(Effect.map(
+      Input.decodeCall(operation, parameters),
+      (input: any) => streamRows(pages(operation, input), input.limit, input.cursor)
+    ))

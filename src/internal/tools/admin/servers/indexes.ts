@@ -134,10 +134,14 @@ export interface IndexAdmin {
 const readDefinitionCatalog = (tx: Attempt, definition: string) =>
   Effect.andThen(requireDefinition(tx, definition), Storage.readCatalog(tx, definition, "snapshot"))
 
-const INDEX = [["definition", Input.definition], ["index", Input.text("Name of the index")], [
-  "version",
-  Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version, such as 1. See `indexes list`")
-]] as const
+const INDEX = [
+  ["definition", Input.definition],
+  ["index", Input.text("Name of the index")],
+  [
+    "version",
+    Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version, such as 1. See `indexes list`")
+  ]
+] as const
 
 type Index = Input.Decoded<Input.ByName<typeof INDEX>>
 

@@ -322,11 +322,12 @@ export const readServerPage = Effect.fnUntraced(function*(
 })
 
 /** Reads the servers for a scan over several transactions. A definition that has been deleted meanwhile, or has a damaged name, has none. */
-export const serverPageReader = (
-  { olderThan = DEFAULT_OLDER_THAN_MILLIS, ...filter }: Filter & { readonly olderThan?: number } = {}
-): PageReader<ServerRow, never> =>
-(limit, cursor, scanLimit) =>
-  Effect.orElseSucceed(
-    readServerPage({ ...filter, olderThan, limit, cursor, scanLimit }),
-    () => ({ items: [], cursor: undefined })
-  )
+export const serverPageReader =
+  (
+    { olderThan = DEFAULT_OLDER_THAN_MILLIS, ...filter }: Filter & { readonly olderThan?: number } = {}
+  ): PageReader<ServerRow, never> =>
+  (limit, cursor, scanLimit) =>
+    Effect.orElseSucceed(
+      readServerPage({ ...filter, olderThan, limit, cursor, scanLimit }),
+      () => ({ items: [], cursor: undefined })
+    )

@@ -223,10 +223,11 @@ export const serverOperations = {
   }),
   cast: Operation.mutation("servers.cast", {
     description: "Send a message to a server",
-    arguments: [...Input.server, ["tag", Input.text("Message tag")], [
-      "payload",
-      sent("json", "Message payload, as JSON")
-    ]],
+    arguments: [
+      ...Input.server,
+      ["tag", Input.text("Message tag")],
+      ["payload", sent("json", "Message payload, as JSON")]
+    ],
     options: {
       idempotencyKey: sent("text", "Idempotency key of the message"),
       timeToLive: sent("text", "Drop the message unless it is handled within this time, such as \"5 minutes\""),

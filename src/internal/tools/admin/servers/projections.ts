@@ -228,14 +228,17 @@ const readPage = Effect.fnUntraced(function*(
   return { items, cursor: rows.length > limit ? Cursor.encode(rows[limit]!.rawKey, prefix) : definitions.cursor }
 })
 
-const projection = [["definition", Input.definition], [
-  "name",
-  Input.fromValidator<string>(
-    (name) => isProjectionName(name) ? undefined : `must be ${PROJECTION_NAME_RULE}, not ${formatArgument(name)}`,
-    "text",
-    "Name of the projection"
-  )
-]] as const
+const projection = [
+  ["definition", Input.definition],
+  [
+    "name",
+    Input.fromValidator<string>(
+      (name) => isProjectionName(name) ? undefined : `must be ${PROJECTION_NAME_RULE}, not ${formatArgument(name)}`,
+      "text",
+      "Name of the projection"
+    )
+  ]
+] as const
 
 type Projection = Input.Decoded<Input.ByName<typeof projection>>
 

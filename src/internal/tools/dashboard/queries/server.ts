@@ -34,14 +34,19 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server,
     Effect.catchTag("CursorExpired", () => Effect.succeed({ items: [], cursor: undefined }))
   )
   // Concurrent reads share their round trips.
-  const readParts = transact(Effect.all({
-    server: Admin.servers.get(definition, tuid, display),
-    queue: Admin.servers.queue(definition, tuid, page("queue", MAX_MESSAGES)),
-    dead: Admin.deadLetters.list(definition, tuid, page("dead", MAX_MESSAGES)),
-    timers: Admin.servers.timers(definition, tuid, page("timers", MAX_TIMERS)),
-    events,
-    history: Admin.servers.history(definition, tuid, page("history", MAX_HISTORY))
-  }, { concurrency: "unbounded" }))
+  const readParts = transact(
+    Effect.all(
+      {
+        server: Admin.servers.get(definition, tuid, display),
+        queue: Admin.servers.queue(definition, tuid, page("queue", MAX_MESSAGES)),
+        dead: Admin.deadLetters.list(definition, tuid, page("dead", MAX_MESSAGES)),
+        timers: Admin.servers.timers(definition, tuid, page("timers", MAX_TIMERS)),
+        events,
+        history: Admin.servers.history(definition, tuid, page("history", MAX_HISTORY))
+      },
+      { concurrency: "unbounded" }
+    )
+  )
   const input = { ...display, full: false, definition, tuid }
   const readActions = readListPage(serverActions, input, page("actions", MAX_MESSAGES), context)
   const [parts, { cursor, items }] = yield* Effect.all([readParts, readActions], { concurrency: 2 })

@@ -134,10 +134,10 @@ const validateTime = ({ currentTarget: input }: { readonly currentTarget: HTMLIn
   input.setCustomValidity(parsed && "problem" in parsed ? parsed.problem : "")
 }
 
-const TIME_FIELDS = [["startedAfter", `Started after (${TIME_ZONE})`], [
-  "startedBefore",
-  `Started before (${TIME_ZONE})`
-]] as const
+const TIME_FIELDS = [
+  ["startedAfter", `Started after (${TIME_ZONE})`],
+  ["startedBefore", `Started before (${TIME_ZONE})`]
+] as const
 
 const TimeFilter = ({ filter, setEdited }: {
   readonly filter: Readonly<Record<string, string | undefined>>

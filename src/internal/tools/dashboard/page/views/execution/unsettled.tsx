@@ -101,10 +101,12 @@ export const UnsettledCard = ({ data, data: { isTerminated, now }, unsettled }: 
   )
 }
 
-const LIST_COLUMNS = [{ title: "Execution" }, { title: "Status" }, { title: "To settle" }, {
-  title: "Listed",
-  alignEnd: true
-}]
+const LIST_COLUMNS = [
+  { title: "Execution" },
+  { title: "Status" },
+  { title: "To settle" },
+  { title: "Listed", alignEnd: true }
+]
 
 /** The unsettled executions, of one workflow if the page has selected one. It is hidden while there are none. */
 export const UnsettledExecutions = ({ params }: { readonly params: Route["params"] }) => {
