@@ -2,7 +2,7 @@
 import { getHeapStatistics } from "node:v8"
 
 /** V8's limit includes a young generation of up to this size by default, in which no long-lived data stays. */
-const MAX_YOUNG_GENERATION_BYTES = 192 * 2 ** 20
+const MAX_YOUNG_GENERATION_BYTES = 96 * 2 ** 20
 
 /** Returns the number of bytes that long-lived data can take. */
 export const readOldGenerationBytes = (): number => {

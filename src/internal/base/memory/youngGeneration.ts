@@ -6,13 +6,15 @@ import { totalmem } from "node:os"
 
 const MIB = 2 ** 20
 
-/** With up to this much memory, V8 gives a semi-space only 1 MiB by default. */
+const SMALL_SEMI_SPACE_MIB = 4
+
+/** With up to this much memory, V8 gives a semi-space at most `SMALL_SEMI_SPACE_MIB` by default. */
 const SMALL_MEMORY_BYTES = 512 * MIB
 
 const FLAG = /--max[-_]semi[-_]space[-_]size="?(\d+)/g
 
 /**
- * Returns whether a semi-space can have only 1 MiB. V8 reports only its present size, which is also small after an idle
+ * Returns whether a semi-space must stay small. V8 reports only its present size, which is also small after an idle
  * period, so the limit is derived from the flag or else from the memory, as V8 does.
  */
 export const isYoungGenerationSmall = (): boolean => {
@@ -20,7 +22,7 @@ export const isYoungGenerationSmall = (): boolean => {
   // @effect-diagnostics-next-line processEnv:off
   const flags = [process.env.NODE_OPTIONS ?? "", ...process.execArgv].join(" ")
   const mebibytes = Number([...flags.matchAll(FLAG)].at(-1)?.[1] ?? 0)
-  if (mebibytes > 0) return mebibytes === 1
+  if (mebibytes > 0) return mebibytes <= SMALL_SEMI_SPACE_MIB
   // A process without a limit gets 0, and Bun and Deno may lack the function.
   return Math.min(totalmem(), process.constrainedMemory?.() || Infinity) <= SMALL_MEMORY_BYTES
 }

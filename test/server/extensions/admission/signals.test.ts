@@ -103,6 +103,7 @@ describe.each([
   { mebibytes: 512, options: "--enable-source-maps --max-semi-space-size=32", isNamed: false },
   { mebibytes: 512, options: `--max-semi-space-size="32"`, isNamed: false },
   { mebibytes: 1_024, options: "", isNamed: false },
+  { mebibytes: 1_024, options: "--max-semi-space-size=4", isNamed: true },
   { mebibytes: 1_024, options: "--max-semi-space-size=32 --max_semi_space_size=1", isNamed: true }
 ])("in a container of $mebibytes MB with the options $options", ({ isNamed, mebibytes, options }) => {
   itVirtual(
