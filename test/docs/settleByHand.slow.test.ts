@@ -57,7 +57,7 @@ const makeShop = () => {
 
 type World = ReturnType<typeof makeShop> & Pick<ReturnType<typeof makeStore>, "cli">
 
-const [LIST, GET, SETTLE] = commandsOf("Settle by hand") as [string, string, string]
+const [LIST, GET, SETTLE] = [...new Set(commandsOf("Settle by hand"))] as [string, string, string]
 const [GIVE_UP] = commandsOf("Give up a failed compensation") as [string]
 const [RESUME, RESUME_BY_FORCE] = commandsOf("Resume a compensation after twelve hours") as [string, string]
 const [INTERRUPT_UNSAFE, TERMINATE] = commandsOf("Terminate an execution") as [string, string]
