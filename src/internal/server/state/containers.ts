@@ -32,7 +32,9 @@ export const emptyLike = (value: Record<string, unknown>): Record<string, unknow
   if (prototype === Object.prototype) return {}
   const construct = () => {
     const plan = planOfClass(prototype.constructor)
-    return plan.kind === "assigns" ? plan.fromEntries({ ...value }, []) as Record<string, unknown> : undefined
+    // A spread would omit the `message` and the `cause` of an error, which are not enumerable.
+    const fields = Object.fromEntries(Object.getOwnPropertyNames(value).map((name) => [name, value[name]]))
+    return plan.kind === "assigns" ? plan.fromEntries(fields, []) as Record<string, unknown> : undefined
   }
   const instance = Schema.isSchema(prototype?.constructor) ? tryOr(construct, undefined) : undefined
   // An application's constructor may freeze its instance.
