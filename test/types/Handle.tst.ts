@@ -3,7 +3,7 @@ import { Effect, Exit, Layer, type Option, Schedule, Schema, type Scope } from "
 import { Admin, type BackendError, DgenQueue, DgenServer, Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import type { UnstableShape } from "../../src/internal/base/platform/unstableShape.ts"
-import type { LockInfo } from "../../src/internal/tools/admin/problems/serverProblems.ts"
+import type { LockInfo } from "../../src/internal/tools/admin/servers/problems.ts"
 import { behaviour, Counter, handlers, init, Other, Overflow, type State } from "./counter.ts"
 
 const messages = { Value: DgenServer.call(), Add: DgenServer.cast() }

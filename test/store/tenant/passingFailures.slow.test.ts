@@ -5,7 +5,7 @@ import { Admin, Backend, BackendError, Deployment, Jobs, MemoryBackend, Tenant }
 import * as Directory from "../../../src/internal/backend/shared/directory.ts"
 import { cleanKilledEvents } from "../../../src/internal/server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { OPERATIONS } from "../../../src/internal/tools/admin/allOperations.ts"
+import { OPERATIONS } from "../../../src/internal/tools/admin/all/operations.ts"
 import { runMutation } from "../../../src/internal/tools/admin/audit/auditedMutation.ts"
 import * as Input from "../../../src/internal/tools/admin/operation/input.ts"
 import { type Any, execute, type Mutation, pages } from "../../../src/internal/tools/admin/operation/operation.ts"

@@ -5,7 +5,7 @@ import { Backend, DgenQueue, MemoryBackend, StateCodec, Tenant, Transaction, Tup
 import { RESERVED_PREFIX } from "../../../src/internal/backend/shared/directory.ts"
 import { Heartbeats } from "../../../src/internal/store/processes/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { OPERATIONS } from "../../../src/internal/tools/admin/allOperations.ts"
+import { OPERATIONS } from "../../../src/internal/tools/admin/all/operations.ts"
 import type * as Operation from "../../../src/internal/tools/admin/operation/operation.ts"
 import { Cart, jobType, populate } from "../../tools/admin/populated.ts"
 

@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { inspect } from "node:util"
-import { OPERATIONS } from "../../../src/internal/tools/admin/allOperations.ts"
+import { OPERATIONS } from "../../../src/internal/tools/admin/all/operations.ts"
 import type { Mutation } from "../../../src/internal/tools/admin/operation/operation.ts"
 import { run } from "./run.ts"
 

@@ -28,7 +28,7 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
-import { plural } from "../problems/problem.ts"
+import { plural } from "../shared/problem.ts"
 
 /**
  * The record of a mutation that was requested through the CLI or the dashboard. Its `outcome` is one of:

@@ -46,8 +46,8 @@ import type { ListOptions } from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { ROWS_AT_A_TIME } from "../operation/scan.ts"
-import { DEFAULT_OLDER_THAN_MILLIS, type ElementRow, toElementRow } from "../problems/problem.ts"
-import { readRegistry } from "../processes/liveness.ts"
+import { readRegistry } from "../shared/liveness.ts"
+import { DEFAULT_OLDER_THAN_MILLIS, type ElementRow, toElementRow } from "../shared/problem.ts"
 
 /** Maximum and default number of schedules in one page. */
 export const MAX_SCHEDULES_PER_PAGE = 1_000

@@ -18,7 +18,7 @@ import { hasEnded } from "../../../jobs/storage/parents.ts"
 import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { formatDuration } from "../display/format.ts"
-import { plural } from "../problems/problem.ts"
+import { plural } from "../shared/problem.ts"
 import { formatBound, mayLeaveSome } from "./confirmed.ts"
 
 type Noun = "job" | "durable action"

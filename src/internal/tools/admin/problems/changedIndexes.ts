@@ -6,7 +6,7 @@ import { ChangedFunctions } from "../../../server/features/indexes/changedFuncti
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { toTuidRow } from "../display/tupleSyntax.ts"
 import type { IndexRow } from "../servers/indexes.ts"
-import type { Problem, Subject } from "./problem.ts"
+import type { Problem, Subject } from "../shared/problem.ts"
 
 type ChangedIndex = Problem<"changedIndex"> & { readonly subject: Subject }
 

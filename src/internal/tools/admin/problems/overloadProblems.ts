@@ -6,7 +6,7 @@
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import { parseOverloadRow } from "../../../store/overload/overloadReport.ts"
-import type { Registry } from "../processes/liveness.ts"
+import type { Registry } from "../shared/liveness.ts"
 
 const describe = (definition: string | null, processes: string) =>
   definition === null

@@ -8,7 +8,7 @@ import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
 import type { PageReader } from "../operation/scan.ts"
-import { type Subject, toElementRow } from "./problem.ts"
+import { type Subject, toElementRow } from "../shared/problem.ts"
 
 const subjectOf = ({ data, owner }: NextRemoval): Subject => {
   if (serverRemovals.data.includes(data)) return { _tag: "Definition", definition: String(owner) }

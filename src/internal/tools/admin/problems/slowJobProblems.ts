@@ -17,8 +17,8 @@ import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { formatDuration } from "../display/format.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
 import type { PageReader } from "../operation/scan.ts"
+import { type Problem, type Subject, toElementRow } from "../shared/problem.ts"
 import { readExecutionRows } from "../workflows/list.ts"
-import { type Problem, type Subject, toElementRow } from "./problem.ts"
 
 interface SlowProblem extends Problem<"slowJob" | "slowActivity"> {
   readonly subject: Subject

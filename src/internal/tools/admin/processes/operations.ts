@@ -31,9 +31,9 @@ import type * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { adaptively, collect, ROWS_AT_A_TIME, runTransaction, transactionsAtATime } from "../operation/scan.ts"
-import { type ElementRow, toElementRow } from "../problems/problem.ts"
 import { serverPageReader } from "../servers/list.ts"
-import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "./liveness.ts"
+import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "../shared/liveness.ts"
+import { type ElementRow, toElementRow } from "../shared/problem.ts"
 
 /**
  * A process, as returned by `Admin.processes.list`.

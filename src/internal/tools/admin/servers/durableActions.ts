@@ -37,7 +37,7 @@ import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { ROWS_AT_A_TIME, runTransaction } from "../operation/scan.ts"
-import { type ElementRow, plural, toElementRow } from "../problems/problem.ts"
+import { type ElementRow, plural, toElementRow } from "../shared/problem.ts"
 import type { ReadOptions } from "./detail.ts"
 
 /**

@@ -45,7 +45,7 @@ import * as Input from "../operation/input.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { requireDefinition, suggestNames } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { type ProcessRef, readRegistry } from "../processes/liveness.ts"
+import { type ProcessRef, readRegistry } from "../shared/liveness.ts"
 import { type Count, MAX_COUNT, toCount } from "../tenants/stats.ts"
 
 /** Maximum number of definitions that one page searches for projections. */

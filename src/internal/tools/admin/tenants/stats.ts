@@ -28,8 +28,8 @@ import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
 import { ROWS_AT_A_TIME } from "../operation/scan.ts"
-import { readRegistry, type Registry } from "../processes/liveness.ts"
 import { type DefinitionInfo, toDefinitionInfo } from "../servers/detail.ts"
+import { readRegistry, type Registry } from "../shared/liveness.ts"
 
 /** Maximum number of keys that are read for one count. */
 export const MAX_COUNT = 1_000

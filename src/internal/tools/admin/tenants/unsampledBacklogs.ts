@@ -12,9 +12,9 @@ import { accumulate, type ActivitySubject, type Values } from "../../../store/mo
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { readJobTypeRow, workflowOf } from "../jobs/jobTypes.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
-import { readRegistry, serverRoles } from "../processes/liveness.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
 import { serverOperations } from "../servers/operations.ts"
+import { readRegistry, serverRoles } from "../shared/liveness.ts"
 
 /** Maximum number of definitions, and of job types, that are checked for a live process, and that are then read. */
 const MAX_CHECKED = 50

@@ -8,7 +8,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type LastFailure, readLastFailures } from "../../../workflows/storage/lastFailures.ts"
 import { type Address, type State, Steps } from "../../../workflows/storage/layout.ts"
 import { formatTime } from "../display/format.ts"
-import { plural } from "../problems/problem.ts"
+import { plural } from "../shared/problem.ts"
 
 const MAX_FAILURES = 100
 

@@ -21,7 +21,7 @@ import type { NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type { WithProgress } from "../operation/operation.ts"
 import { runTransaction, streamRows } from "../operation/scan.ts"
-import { plural } from "../problems/problem.ts"
+import { plural } from "../shared/problem.ts"
 import * as List from "./list.ts"
 import { type LeftInEffect, readUnsettled, summarize, toLeftInEffect } from "./unsettled.ts"
 

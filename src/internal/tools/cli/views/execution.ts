@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import { formatTime } from "../../admin/display/format.ts"
 import { execute, pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
-import { formatSubject } from "../../admin/problems/problem.ts"
+import { formatSubject } from "../../admin/shared/problem.ts"
 import { formatFailure } from "../../admin/workflows/failures.ts"
 import {
   executionSteps,

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { formatAge } from "../../admin/display/format.ts"
-import type { Problem } from "../../admin/problems/problem.ts"
+import type { Problem } from "../../admin/shared/problem.ts"
 import { type Output, writeLine } from "../terminal/output.ts"
 
 /** Prints up to `errorLines` lines of the problem's error. */

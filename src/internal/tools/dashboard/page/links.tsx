@@ -1,8 +1,8 @@
 // Links to the dashboard's pages of servers, jobs and the other objects of a tenant, so that all views name them alike.
 // A `Subject` is any such object, as a problem or a search result refers to it.
 import { formatLiveness } from "../../admin/display/status.ts"
-import type { Subject } from "../../admin/problems/problem.ts"
-import type { ProcessRef } from "../../admin/processes/liveness.ts"
+import type { ProcessRef } from "../../admin/shared/liveness.ts"
+import type { Subject } from "../../admin/shared/problem.ts"
 import { Badge } from "./components.tsx"
 import { routeUrl } from "./route.ts"
 

@@ -27,8 +27,8 @@ import { isTime } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
 import { toOptionalDateTime } from "../display/values.ts"
-import { type ProcessRef, readRegistry, serverRoles } from "../processes/liveness.ts"
-import { plural, type Problem, toElementRow } from "./problem.ts"
+import { type ProcessRef, readRegistry, serverRoles } from "../shared/liveness.ts"
+import { plural, type Problem, toElementRow } from "../shared/problem.ts"
 
 /**
  * The lock of a server. `tag` and `kind` describe the message that holds it.
