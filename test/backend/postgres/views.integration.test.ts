@@ -6,7 +6,7 @@ import { Admin, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transac
 import { DurableDeferred } from "effect/workflow"
 import { readText } from "../../../scripts/portable.mjs"
 import { VIEW_NAMES } from "../../../src/internal/backend/postgres/sql/views.ts"
-import type { ElementRow } from "../../../src/internal/tools/admin/shared/problem.ts"
+import type { ElementRow } from "../../../src/internal/tools/admin/display/tupleSyntax.ts"
 import { buildTuple } from "../../base/encoding/tuple/arbitrary.ts"
 import { hex } from "../../base/encoding/tuple/support.ts"
 import { asOlderRelease } from "../../jobs/cancelHints.ts"

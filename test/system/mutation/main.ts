@@ -18,7 +18,7 @@ const SCOPE = [
   "queue",
   "server/{api,core,extensions,features,hosting,state,storage}",
   "store/{messaging,processes,table,tenant,transaction,userTransaction}",
-  "tools/{admin/audit,admin/display,admin/jobs,admin/operation,admin/servers,admin/tenants,admin/workflows,dashboard/api}",
+  "tools/{admin/audit,admin/display,admin/jobs,admin/operation,admin/servers,admin/shared,admin/tenants,admin/workflows,dashboard/api}",
   "workflows"
 ].map((folder) => `${folder}/**/*.ts`).concat(
   "backend/{sqlite/store,sqlite/database,foundationdb/transaction}.ts",

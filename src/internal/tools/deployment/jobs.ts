@@ -28,7 +28,7 @@ import { Outboxes, WaitingActions } from "../../server/features/outbox/layout.ts
 import { actionJobType, parseActionJobType } from "../../server/features/outbox/storage.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { workflowOf } from "../admin/jobs/jobTypes.ts"
+import { workflowOf } from "../admin/shared/jobTypeNames.ts"
 import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
 import { checkRecipient } from "./continuations.ts"
 import { describeIgnored, toIgnoredProblems } from "./ignoredFields.ts"

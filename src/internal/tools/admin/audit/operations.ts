@@ -20,7 +20,7 @@ import * as Table from "../../../store/table/table.ts"
 import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
-import { formatDuration } from "../display/format.ts"
+import { formatDuration, plural } from "../display/format.ts"
 import { formatJson } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
 import type { InvalidOption } from "../operation/errors.ts"
@@ -28,7 +28,6 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
-import { plural } from "../shared/problem.ts"
 
 /**
  * The record of a mutation that was requested through the CLI or the dashboard. Its `outcome` is one of:

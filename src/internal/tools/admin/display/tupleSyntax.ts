@@ -34,3 +34,20 @@ export const parseElementArgument = (text: string): Tuple.Element => {
 
 /** Formats the address of a server, such as `Cart ["ada"]`. */
 export const formatAddress = (name: string, tuid: Tuple.Tuple): string => `${sanitizeText(name)} ${printElement(tuid)}`
+
+/**
+ * A tuple element, such as a job type or a job id, in two representations.
+ *
+ * @stability unstable
+ */
+export interface ElementRow {
+  /** The element as a string that `Admin.parseElement` accepts. */
+  readonly text: string
+  /** The element as a JSON value. An element that JSON cannot represent becomes `{ text }`. */
+  readonly json: unknown
+}
+
+export const toElementRow = (element: Tuple.Element): ElementRow => ({
+  text: printElement(element),
+  json: elementToJson(element)
+})

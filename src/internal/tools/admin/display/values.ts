@@ -88,3 +88,15 @@ export const decodeActionPayload = (bytes: Uint8Array, { mask, ...display }: Dis
 
 export const toOptionalDateTime = (millis: number | undefined): DateTime.Utc | undefined =>
   millis === undefined ? undefined : toDateTime(millis)
+
+/**
+ * Options that control how stored values are shown.
+ *
+ * @stability unstable
+ */
+export interface ReadOptions {
+  /** Shows values whose definition has no manifest. They may contain secrets. Default: `false`. */
+  readonly values?: boolean | undefined
+  /** Returns long values without shortening them. Redacted parts stay hidden. Default: `false`. */
+  readonly full?: boolean | undefined
+}

@@ -15,7 +15,7 @@ import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
-import { refuseChanged } from "../operation/listOptions.ts"
+import { refuseChanged } from "../operation/refusals.ts"
 
 /**
  * The options with which an operation on one job fails if the job has changed.

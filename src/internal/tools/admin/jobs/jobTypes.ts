@@ -5,9 +5,8 @@
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Result from "effect/Result"
 import type { Transaction } from "../../../../Transaction.ts"
-import * as Tuple from "../../../../Tuple.ts"
+import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
@@ -15,13 +14,7 @@ import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { earliestDueTime } from "../../../jobs/claim/dueTime.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
-import {
-  genericModel,
-  type JobTypeModel,
-  MAX_TYPE_BYTES,
-  toDateTime,
-  withJobScope
-} from "../../../jobs/definition/model.ts"
+import { genericModel, type JobTypeModel, toDateTime, withJobScope } from "../../../jobs/definition/model.ts"
 import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import { countCancelled } from "../../../jobs/storage/cancelHints.ts"
@@ -36,18 +29,18 @@ import { isIntact } from "../../../store/table/table.ts"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
-import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type LimitsRow, toLimitsRow } from "../concurrencyKeys/limitFormat.ts"
 import { formatOverdue } from "../display/format.ts"
 import { formatTypeStatus } from "../display/status.ts"
-import { printElement } from "../display/tupleSyntax.ts"
+import { type ElementRow, toElementRow } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { ROWS_AT_A_TIME } from "../operation/scan.ts"
+import { describeType, JOB_TYPE, jobType, workflowOf } from "../shared/jobTypeNames.ts"
 import { readRegistry } from "../shared/liveness.ts"
-import { DEFAULT_OLDER_THAN_MILLIS, type ElementRow, toElementRow } from "../shared/problem.ts"
+import { DEFAULT_OLDER_THAN_MILLIS } from "../shared/problem.ts"
 
 /** Maximum and default number of schedules in one page. */
 export const MAX_SCHEDULES_PER_PAGE = 1_000
@@ -90,38 +83,6 @@ export const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = parseActionJobType(type)
   const onEnded = owner && advanceOutbox(owner.name, owner.tag)
   return { ...genericModel(type), onEnded }
-}
-
-export const jobType = Input.fromValidator<Tuple.Element>(
-  (type) => {
-    const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
-    if (packed === undefined || Result.isFailure(packed)) return "must be a tuple element"
-    const { length } = packed.success
-    return length > MAX_TYPE_BYTES
-      ? `has ${length} bytes, which exceeds the limit of ${MAX_TYPE_BYTES} bytes`
-      : undefined
-  },
-  "element",
-  "Job type, such as mail, 7 or [\"mail\",\"de\"]"
-)
-
-export interface OfType {
-  readonly type: Tuple.Element
-}
-
-/** The arguments of an operation on all jobs of a type. */
-export const JOB_TYPE = [["type", jobType]] as const
-
-/** Returns the name of the workflow whose executions run as jobs of this type. */
-export const workflowOf = (type: Tuple.Element): string | undefined => {
-  const name = Array.isArray(type) ? type[1] : undefined
-  return typeof name === "string" && printElement(jobTypeOf(name)) === printElement(type) ? name : undefined
-}
-
-/** Names a job type in a sentence. A type that the library has made is named after its workflow or durable action. */
-export const describeType = (type: Tuple.Element): string => {
-  const action = parseActionJobType(type)
-  return action ? sanitizeText(`${action.name}.${action.tag}`) : printElement(workflowOf(type) ?? type)
 }
 
 /** Runs an operation on a type that exists. */

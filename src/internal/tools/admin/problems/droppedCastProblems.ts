@@ -4,7 +4,8 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import { readDroppedCasts } from "../../../server/storage/idempotency/droppedCasts.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { plural, type Problem, type Subject } from "../shared/problem.ts"
+import { plural } from "../display/format.ts"
+import type { Problem, Subject } from "../shared/problem.ts"
 
 export const droppedCastProblems = (
   tx: Attempt,

@@ -6,7 +6,7 @@ import { toDateTime } from "../../../jobs/definition/model.ts"
 import { FailingJobs } from "../../../jobs/storage/failingJobs.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { toElementRow } from "../shared/problem.ts"
+import { toElementRow } from "../display/tupleSyntax.ts"
 
 /** Returns one problem for the whole type, because an outage makes all its jobs fail in the same way. */
 export const failingJobProblems = (tx: Attempt, jobType: Tuple.Element) =>

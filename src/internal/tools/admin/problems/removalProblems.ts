@@ -6,9 +6,10 @@ import { serverRemovals } from "../../../server/features/events/nextRemovals.ts"
 import { type NextRemoval, REMOVAL_DELAY_MILLIS } from "../../../store/monitoring/removalGauge.ts"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
-import { workflowOf } from "../jobs/jobTypes.ts"
+import { toElementRow } from "../display/tupleSyntax.ts"
 import type { PageReader } from "../operation/scan.ts"
-import { type Subject, toElementRow } from "../shared/problem.ts"
+import { workflowOf } from "../shared/jobTypeNames.ts"
+import type { Subject } from "../shared/problem.ts"
 
 const subjectOf = ({ data, owner }: NextRemoval): Subject => {
   if (serverRemovals.data.includes(data)) return { _tag: "Definition", definition: String(owner) }

@@ -7,8 +7,8 @@ import { type Row, Schedules } from "../../../jobs/storage/scheduleRow.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { toElementRow } from "../display/tupleSyntax.ts"
 import { MAX_SCHEDULES_PER_PAGE } from "../jobs/jobTypes.ts"
-import { toElementRow } from "../shared/problem.ts"
 
 /** A schedule that is less late may only be waiting for a deploy, or for a process that starts at intervals. */
 const MIN_OVERDUE_MILLIS = 3_600_000

@@ -15,9 +15,10 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import type { Address } from "../../../workflows/storage/layout.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { formatDuration } from "../display/format.ts"
-import { workflowOf } from "../jobs/jobTypes.ts"
+import { toElementRow } from "../display/tupleSyntax.ts"
 import type { PageReader } from "../operation/scan.ts"
-import { type Problem, type Subject, toElementRow } from "../shared/problem.ts"
+import { workflowOf } from "../shared/jobTypeNames.ts"
+import type { Problem, Subject } from "../shared/problem.ts"
 import { readExecutionRows } from "../workflows/list.ts"
 
 interface SlowProblem extends Problem<"slowJob" | "slowActivity"> {

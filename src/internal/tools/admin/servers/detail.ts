@@ -32,7 +32,7 @@ import { readTimerPage } from "../../../server/storage/timers/read.ts"
 import type { TimerRecurrence } from "../../../server/storage/timers/storage.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
 import { printElement } from "../display/tupleSyntax.ts"
-import { toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
+import { type ReadOptions, toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
 import type { LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
 import { findServer, readServerSummary, type ServerRow } from "./list.ts"
@@ -40,18 +40,6 @@ import { makeReadContext, type ReadContext, readWholeState } from "./state.ts"
 
 /** Number of messages at the head of a queue among which a failing one is looked for. */
 const MAX_EXAMINED_MESSAGES = 50
-
-/**
- * Options that control how stored values are shown.
- *
- * @stability unstable
- */
-export interface ReadOptions {
-  /** Shows values whose definition has no manifest. They may contain secrets. Default: `false`. */
-  readonly values?: boolean | undefined
-  /** Returns long values without shortening them. Redacted parts stay hidden. Default: `false`. */
-  readonly full?: boolean | undefined
-}
 
 /**
  * Options for listing a server's queue, dead letters, timers or idempotency records.

@@ -26,9 +26,11 @@ import type { LoadFailure } from "../../../server/storage/loadFailure.ts"
 import { isTime } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
+import { plural } from "../display/format.ts"
+import { toElementRow } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
 import { type ProcessRef, readRegistry, serverRoles } from "../shared/liveness.ts"
-import { plural, type Problem, toElementRow } from "../shared/problem.ts"
+import type { Problem } from "../shared/problem.ts"
 
 /**
  * The lock of a server. `tag` and `kind` describe the message that holds it.

@@ -40,13 +40,13 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, formatDuration } from "../display/format.ts"
 import { printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
+import { type Count, MAX_COUNT, toCount } from "../operation/counts.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { requireDefinition, suggestNames } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { type ProcessRef, readRegistry } from "../shared/liveness.ts"
-import { type Count, MAX_COUNT, toCount } from "../tenants/stats.ts"
 
 /** Maximum number of definitions that one page searches for projections. */
 const MAX_DEFINITIONS = 100

@@ -33,6 +33,7 @@ import type { InvalidOption, LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
+import { invalidOption } from "../operation/refusals.ts"
 import { findServer } from "./list.ts"
 
 /** Maximum size of a state that is shown as a whole by default. */
@@ -200,7 +201,7 @@ const findPart = (root: Part, path: ReadonlyArray<string>): Effect.Effect<Part, 
     if (keysOf(part)?.includes(key) !== true) {
       const parent = depth === 0 ? "the state" : `the state at ${formatValue(path.slice(0, depth))}`
       const entry = formatValue([key]).slice(1, -1)
-      return Pagination.invalidOption("path", `does not exist: ${parent} has no entry ${entry}`)
+      return invalidOption("path", `does not exist: ${parent} has no entry ${entry}`)
     }
     part = childOf(part, key)
   }

@@ -1,24 +1,6 @@
 /** The model of what is wrong in a tenant. The Admin module, the CLI and the dashboard all report these problems. */
 import type * as DateTime from "effect/DateTime"
-import type * as Tuple from "../../../../Tuple.ts"
-import { elementToJson, printElement, type Tuid } from "../display/tupleSyntax.ts"
-
-/**
- * A tuple element, such as a job type or a job id, in two representations.
- *
- * @stability unstable
- */
-export interface ElementRow {
-  /** The element as a string that `Admin.parseElement` accepts. */
-  readonly text: string
-  /** The element as a JSON value. An element that JSON cannot represent becomes `{ text }`. */
-  readonly json: unknown
-}
-
-export const toElementRow = (element: Tuple.Element): ElementRow => ({
-  text: printElement(element),
-  json: elementToJson(element)
-})
+import type { ElementRow, Tuid } from "../display/tupleSyntax.ts"
 
 /**
  * The reason why a server counts as stuck. A server's problems are in this order, so causes precede their effects.
@@ -130,7 +112,3 @@ export const formatSubject = (subject: Subject): string => {
 
 /** Default age after which a message, a lock or a due job counts as a problem. */
 export const DEFAULT_OLDER_THAN_MILLIS = 60_000
-
-/** Formats a count with its noun, such as "2 dead letters". */
-export const plural = (count: number, noun: string): string =>
-  `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`

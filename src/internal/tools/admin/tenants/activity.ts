@@ -18,11 +18,11 @@ import {
 } from "../../../store/monitoring/activityRows.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
-import { jobType } from "../jobs/jobTypes.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
-import { invalidOption } from "../operation/listOptions.ts"
 import { requireDefinition, requireJobType } from "../operation/nameLookup.ts"
+import { invalidOption } from "../operation/refusals.ts"
+import { jobType } from "../shared/jobTypeNames.ts"
 import { addUnsampledBacklogs } from "./unsampledBacklogs.ts"
 
 /**

@@ -23,6 +23,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { leaveBody } from "../../../store/transaction/bodyGuard.ts"
 import { abortBody } from "../../../store/transaction/failures.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { type Count, countKeys, MAX_COUNT } from "../operation/counts.ts"
 import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
@@ -31,22 +32,9 @@ import { ROWS_AT_A_TIME } from "../operation/scan.ts"
 import { type DefinitionInfo, toDefinitionInfo } from "../servers/detail.ts"
 import { readRegistry, type Registry } from "../shared/liveness.ts"
 
-/** Maximum number of keys that are read for one count. */
-export const MAX_COUNT = 1_000
-
 /** Maximum numbers of definitions and hosts in one result. */
 const MAX_DEFINITIONS = 200
 const MAX_HOSTS = 1_000
-
-/**
- * A count that stops at 1,000. If `isAtLeast` is true, the actual number is higher.
- *
- * @stability unstable
- */
-export interface Count {
-  readonly count: number
-  readonly isAtLeast: boolean
-}
 
 /**
  * The statistics of one server definition.
@@ -89,20 +77,6 @@ export interface Stats {
   readonly definitions: ReadonlyArray<DefinitionRow>
   /** The cursor for the remaining definitions, or `undefined` if there are none. */
   readonly cursor: string | undefined
-}
-
-/**
- * Converts a number of rows that were read with a limit of `MAX_COUNT + 1`. `isCut` makes even a smaller number a lower
- * bound, for a caller that has counted only some of the rows of a read that reached its limit.
- */
-export const toCount = (rows: number, isCut = false): Count => ({
-  count: Math.min(MAX_COUNT, rows),
-  isAtLeast: isCut || rows > MAX_COUNT
-})
-
-export const countKeys = (tx: Attempt, prefix: Uint8Array): Effect.Effect<Count> => {
-  const { begin, end } = Tuple.range([], prefix)
-  return Effect.map(tx.getRange(begin, end, { limit: MAX_COUNT + 1, snapshot: true }), (rows) => toCount(rows.length))
 }
 
 /** Returns the names of the definitions that each live process hosts. */

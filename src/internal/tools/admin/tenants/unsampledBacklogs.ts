@@ -10,10 +10,11 @@ import type * as Tuple from "../../../../Tuple.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
 import { accumulate, type ActivitySubject, type Values } from "../../../store/monitoring/activityRows.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { readJobTypeRow, workflowOf } from "../jobs/jobTypes.ts"
+import { readJobTypeRow } from "../jobs/jobTypes.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
 import { serverOperations } from "../servers/operations.ts"
+import { workflowOf } from "../shared/jobTypeNames.ts"
 import { readRegistry, serverRoles } from "../shared/liveness.ts"
 
 /** Maximum number of definitions, and of job types, that are checked for a live process, and that are then read. */

@@ -7,8 +7,7 @@ import { MAX_TIME_MILLIS, toDateTime } from "../../../jobs/definition/model.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type LastFailure, readLastFailures } from "../../../workflows/storage/lastFailures.ts"
 import { type Address, type State, Steps } from "../../../workflows/storage/layout.ts"
-import { formatTime } from "../display/format.ts"
-import { plural } from "../shared/problem.ts"
+import { formatTime, plural } from "../display/format.ts"
 
 const MAX_FAILURES = 100
 

@@ -17,11 +17,12 @@ import { nameOfCompensation } from "../../../workflows/run/finalizers.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { writeState } from "../../../workflows/storage/stateMachine.ts"
 import * as Records from "../../../workflows/storage/unsettled.ts"
+import { plural } from "../display/format.ts"
 import type { NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type { WithProgress } from "../operation/operation.ts"
 import { runTransaction, streamRows } from "../operation/scan.ts"
-import { plural } from "../shared/problem.ts"
+import { mayShowKeys, requireWorkflow } from "../shared/workflowLookup.ts"
 import * as List from "./list.ts"
 import { type LeftInEffect, readUnsettled, summarize, toLeftInEffect } from "./unsettled.ts"
 
@@ -46,7 +47,7 @@ interface Paging {
 }
 
 const readIndex = Effect.fnUntraced(function*(tx: Attempt, { cursor, limit, workflow }: Paging) {
-  if (workflow !== undefined) yield* List.requireWorkflow(tx, workflow)
+  if (workflow !== undefined) yield* requireWorkflow(tx, workflow)
   const within = workflow === undefined ? [] as const : [workflow] as const
   const page = yield* Layout.UnsettledIndex.in(tx.prefix, []).page(tx, { within, cursor, limit })
   return { ...page, items: page.items.flatMap(({ key }) => key ? [{ workflow: key[0], id: key[1] }] : []) }
@@ -57,7 +58,7 @@ const readRow = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address
     Layout.peekState(tx, address),
     Records.readRecord(tx, address, "snapshot"),
     Records.readDecisions(tx, address, "snapshot"),
-    List.mayShowKeys(tx, address.workflow)
+    mayShowKeys(tx, address.workflow)
   ])
   if (state === undefined || record === undefined) return undefined
   const left = toLeftInEffect(state, record, decisions)
