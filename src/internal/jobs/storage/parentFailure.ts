@@ -5,7 +5,7 @@
  * For example: `parent job 2 of type "resize" is dead: parent job 1 of type "upload" was removed`.
  */
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
-import { CANCELLED_ERROR, type JobOutcome, type ParentRef } from "./parents.ts"
+import { isCancel, type JobOutcome, type ParentRef } from "./parents.ts"
 import { truncateError } from "./row.ts"
 
 export interface ParentFailure {
@@ -13,10 +13,10 @@ export interface ParentFailure {
   readonly isCancelled: boolean
 }
 
-export const toParentFailure = ({ id, type }: ParentRef, { error, state }: JobOutcome): ParentFailure => {
+export const toParentFailure = ({ id, type }: ParentRef, outcome: JobOutcome): ParentFailure => {
   const parent = `parent job ${formatElement(id)} of type ${formatElement(type)}`
-  if (state === "removed") return { error: `${parent} was removed`, isCancelled: false }
-  if (error === CANCELLED_ERROR) return { error: `${parent} was cancelled`, isCancelled: true }
+  if (outcome.state === "removed") return { error: `${parent} was removed`, isCancelled: false }
+  if (isCancel(outcome)) return { error: `${parent} was cancelled`, isCancelled: true }
   // In a chain of dependents, each error quotes the parent's error. Truncate the result to bound its length.
-  return { error: truncateError(`${parent} is dead: ${error}`), isCancelled: false }
+  return { error: truncateError(`${parent} is dead: ${outcome.error}`), isCancelled: false }
 }

@@ -38,15 +38,17 @@ export interface JobOutcome {
 }
 
 /**
- * The error of a cancelled job. The stored outcomes have no field for a cancel, so it is also the error of each outcome
- * that is one, and of no other.
+ * A stored outcome has no field for a cancel, so it has this value in place of an error. The value is part of the stored
+ * format and must never change, even if the error of a cancelled job is reworded.
  */
-export const CANCELLED_ERROR = "the job was cancelled"
+const CANCEL_MARK = "the job was cancelled"
+
+export const isCancel = ({ error }: JobOutcome): boolean => error === CANCEL_MARK
 
 /** Returns the outcome of a dead job. A handler may have failed with the error of its cancelled parent. */
 export const deadOutcome = (error: string, isCancelled = false): JobOutcome => {
-  const failure = error === CANCELLED_ERROR ? `Error: ${error}` : error
-  return { state: "dead", error: isCancelled ? CANCELLED_ERROR : failure, data: undefined }
+  const failure = error === CANCEL_MARK ? `Error: ${error}` : error
+  return { state: "dead", error: isCancelled ? CANCEL_MARK : failure, data: undefined }
 }
 
 /** Identifies a parent job. */
