@@ -22,6 +22,7 @@ import { findUnknownOption } from "./internal/base/options/unknownOptions.ts"
 import type { UnstableShape } from "./internal/base/platform/unstableShape.ts"
 import { allReads } from "./internal/base/runtime/eager.ts"
 import { CurrentWork } from "./internal/base/scheduling/workClass.ts"
+import { type DeadLetterReason, reasonOf } from "./internal/queue/deadLetterCause.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import { discardDeadLetter, discardDeadLetters } from "./internal/queue/discard.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
@@ -82,6 +83,7 @@ export interface DeadLetter {
   /** The number of failed delivery attempts. */
   readonly attempts: number
   readonly deadLetteredAt: DateTime.Utc
+  readonly reason: DeadLetterReason
   /** A description of the failure. */
   readonly cause: string
   /** The stored message, without redaction. The property is not enumerable if any part of `payload` is redacted. */
@@ -208,6 +210,7 @@ const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPaylo
     payload,
     attempts: row.attempts,
     deadLetteredAt: DateTime.makeUnsafe(row.millis),
+    reason: reasonOf(row.cause),
     cause: row.cause
   }
   // `bytes` contains any secrets in clear text. If the payload has redacted parts, the property is therefore not

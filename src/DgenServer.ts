@@ -40,6 +40,7 @@ export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
 export type { MissedPolicy } from "./internal/base/recurrence/missed.ts"
 export type { ActionEnd } from "./internal/jobs/definition/continuation.ts"
+export type { DeadLetterReason } from "./internal/queue/deadLetterCause.ts"
 export {
   CallTimeout,
   DeadLettered,

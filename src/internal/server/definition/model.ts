@@ -9,6 +9,7 @@ import type * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Parsed } from "../../base/options/options.ts"
+import type { DeadLetterReason } from "../../queue/deadLetterCause.ts"
 import type { CompiledIndex } from "./indexes.ts"
 import type { HOST_RULES, START_RULES } from "./optionRules.ts"
 import type { ActionRequest, Lock, NoReply, Reply, Stop, Update } from "./outcome.ts"
@@ -187,6 +188,7 @@ export interface DeadLetterMessage<Tuid = Tuple.Tuple> extends LockedContext<Tui
   readonly tag: string
   readonly payload: unknown
   readonly attempts: number
+  readonly reason: DeadLetterReason
   readonly cause: string
 }
 

@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
+import * as DeadLetterCause from "../../../queue/deadLetterCause.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import { formatStamp } from "../../../queue/ids.ts"
 import * as Queue from "../../../queue/queue.ts"
@@ -69,7 +70,7 @@ export const dropIfExpired = Effect.fnUntraced(function*(
   const id = envelope.id ?? formatStamp(item.stamp)
   yield* recordUnhandled(tx, keys, { ...item, id }, "expired")
   if (item.attempts === 0) return { deadLetter: undefined }
-  const cause = sanitizeText(`the timeToLive ended before an attempt succeeded. Last error: ${item.failure?.stack}`)
+  const cause = sanitizeText(DeadLetterCause.expired(item.failure?.stack))
   const deadLetter = { id, message: item.message, attempts: item.attempts, cause }
   yield* storeDeadLetter(tx, keys, deadLetter)
   return { deadLetter }

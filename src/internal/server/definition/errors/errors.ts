@@ -4,6 +4,7 @@
  */
 import * as Schema from "effect/Schema"
 import { markReported } from "../../../base/diagnostics/formatError.ts"
+import { type DeadLetterReason, reasonOf } from "../../../queue/deadLetterCause.ts"
 
 export { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
 
@@ -101,7 +102,8 @@ export class HandlerCrashed extends Schema.TaggedError<HandlerCrashed>("effect-d
  * - An operator has moved it.
  *
  * The dead letter has freed its idempotency key, so the caller can send the call again with that key after a fix. Do not
- * do that with a call that locks, because its locked handler may have acted. `requeueAll` leaves dead calls in place.
+ * do that with a call that locks, or if `reason` is `"ImpureHandler"`, because the handler may have acted on another
+ * system. `requeueAll` leaves dead calls in place.
  *
  * An `ErrorReporter` ignores this error, because the dead letter itself is reported.
  *
@@ -114,6 +116,16 @@ export class DeadLettered extends Schema.TaggedError<DeadLettered>("effect-dgen/
 ) {
   static {
     markReported(this.prototype)
+  }
+
+  /**
+   * Why the message is a dead letter. Decide by it, because the text of `cause` can change. It is not part of the error's
+   * schema or JSON, but a decoded error has it too.
+   *
+   * @since 0.2.0
+   */
+  get reason(): DeadLetterReason {
+    return reasonOf(this.cause)
   }
 
   override get message(): string {
@@ -329,7 +341,9 @@ export class ImpureHandler extends Schema.TaggedError<ImpureHandler>("effect-dge
         "more than once; move this work to an action: declare it in `actions` with DgenServer.durable, request it in the " +
         "handler's outcome, and run it in layerActions. To continue later, set a timer with castLaterSelfTx"
       : `${handler} used ${this.operation}, which is not transactional and would be repeated on every retry. ` +
-        "Send with castTx, read and write with Transaction, or move this work to an action"
+        (this.operation === "Tenant.transact"
+          ? "A handler already runs in a transaction, so remove Tenant.transact, and run its effect directly"
+          : "Send with castTx, read and write with Transaction, or move this work to an action")
   }
 }
 
