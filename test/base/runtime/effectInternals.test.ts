@@ -113,6 +113,16 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(seen, [[false, true, true], [false, false, true]])
   })
 
+  it.effect("only a fork that has no owner and no waiter is detached", () =>
+    Effect.gen(function*() {
+      const joined = yield* Effect.forkDetach(Effect.never)
+      yield* Effect.forkChild(Fiber.join(joined), { startImmediately: true })
+      const detached = yield* Effect.forkDetach(Effect.never)
+      const forks = [detached, joined, yield* Effect.forkChild(Effect.never), yield* Effect.forkScoped(Effect.never)]
+      assert.deepStrictEqual(forks.map(Internals.isDetached), [true, false, false, false])
+      yield* Fiber.interruptAll(forks)
+    }))
+
   it("a promise and a callback take a resume, and a callback that only interrupts its fiber does not", () => {
     const waits = [
       Effect.promise(async () => 1),
