@@ -94,6 +94,24 @@ storeSuite((store, backend) => {
     }
   })
 
+  test("a refusal names the caller of Tenant.transact, and the function that has the promise", function*(charge) {
+    const fetchRate = Effect.fn("fetchRate")(() => charge)
+    const cache = yield* Cache.make<string, unknown>({ capacity: 1, lookup: () => fetchRate() })
+    for (const body of [fetchRate(), Effect.exit(fetchRate()), Cache.get(cache, "rate")]) {
+      const placeOrder = () => body.pipe(transact)
+      const exit = yield* Effect.provide(Effect.exit(placeOrder()), captureLogs().layer)
+      assert(Exit.isFailure(exit))
+      assert.match(Cause.pretty(exit.cause), /at placeOrder .*sideEffects\.store\.test[^]*at fetchRate /)
+    }
+  })
+
+  test("the refusal of a nested Tenant.transact says to remove the inner one, and points to it", function*() {
+    const readOrder = () => transact(read)
+    const refusal = yield* refusalOf(readOrder() as Effect.Effect<unknown, unknown>)
+    assert.include(refusal.message, "Remove the inner Tenant.transact")
+    assert.match(refusal.stack!.split("\n")[1]!, /at readOrder /)
+  })
+
   test("a cache does not keep the refusal of its lookup for later callers", function*(charge, charges) {
     const cache = yield* Cache.make<string, unknown>({ capacity: 1, lookup: () => charge })
     const lookups = [Cache.get(cache, "rate"), yield* Effect.cached(charge)]

@@ -251,7 +251,7 @@ const describeByFields = (thrown: object) => {
 }
 
 /** Returns the stack without its first line. */
-const framesOf = (thrown: object): string =>
+export const framesOf = (thrown: object): string =>
   "stack" in thrown && typeof thrown.stack === "string" ? thrown.stack.replace(/^.*/, "") : ""
 
 const readMessage = (thrown: object): string => {

@@ -5,10 +5,18 @@
  * awaits it.
  */
 import * as Effect from "effect/Effect"
+import type { CallSite } from "../../base/diagnostics/callSite.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 
-/** Returns what runs in place of an operation. A guard that allows `effect` must run it in a context without the guard. */
-export type OperationGuard = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>) => Effect.Effect<A, E, R>
+/**
+ * Returns what runs in place of an operation. A guard that allows `effect` must run it in a context without the guard.
+ * `site` is where the application has called the operation, if that is known.
+ */
+export type OperationGuard = <A, E, R>(
+  operation: string,
+  effect: Effect.Effect<A, E, R>,
+  site?: CallSite
+) => Effect.Effect<A, E, R>
 
 /** Set while code runs that can be repeated. Hot paths read it themselves, in place of `guardOperation`. */
 export const OperationGuard = optionalReference<OperationGuard>("transaction/OperationGuard")
