@@ -1,4 +1,4 @@
-/** Skips tests that need a feature that the operating system lacks. The end of a run prints the reasons. */
+/** Skips tests that need a feature that the operating system or the build of Node lacks. The end of a run prints the reasons. */
 import { spawnSync } from "node:child_process"
 import { TestRunner } from "vitest"
 
@@ -8,6 +8,7 @@ const hasProgram = (name: string, ...args: Array<string>) => () =>
   isPosix() && spawnSync(name, args, { stdio: "ignore" }).error === undefined
 
 const FEATURES = {
+  Temporal: () => "Temporal" in globalThis,
   Linux: () => process.platform === "linux",
   /** Windows cannot suspend a process, deliver SIGTERM to it, or report the signal with which it ended itself. */
   signals: isPosix,

@@ -8,7 +8,7 @@
 import * as DateTime from "effect/DateTime"
 import * as Option from "effect/Option"
 
-const MONTHS = [
+export const MONTHS: ReadonlyArray<string> = [
   "january",
   "february",
   "march",

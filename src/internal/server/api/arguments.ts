@@ -4,8 +4,9 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
-import { formatArgument, formatValue } from "../../base/diagnostics/formatValue.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
+import { mustBe } from "../../base/options/options.ts"
 import { durationToMillis } from "../../base/options/timeInput.ts"
 import { resemblesOptions } from "../../base/options/unknownOptions.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
@@ -51,7 +52,7 @@ const checkCallTimeout = (
     : invalidOption(
       server,
       "timeout",
-      `must be a positive duration of at most 24 hours, not ${formatArgument(timeout)}`
+      mustBe("a positive duration of at most 24 hours", timeout)
     )
 }
 

@@ -15,7 +15,7 @@
 import type { NonEmptyReadonlyArray } from "effect/Array"
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
-import * as Duration from "effect/Duration"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
 import * as Predicate from "effect/Predicate"
@@ -23,6 +23,7 @@ import * as Random from "effect/Random"
 import * as Schema from "effect/Schema"
 import * as Stream from "effect/Stream"
 import { catchIfPromise, notAnEffect } from "../../../base/diagnostics/unresolved.ts"
+import { adviseOnMonths, durationToMillis } from "../../../base/options/timeInput.ts"
 import { throwIfUnknownOption } from "../../../base/options/unknownOptions.ts"
 import { getStatus } from "./errors.ts"
 
@@ -157,8 +158,8 @@ const keepSubscribed = <Element, Update>(
   { receive, recover, report, subscribe }: Follower<Element, Update>,
   { idleTimeout = "1 minute" }: FollowOptions
 ): Stream.Stream<Update, unknown, unknown> => {
-  if (!(Duration.toMillis(idleTimeout) > 0)) {
-    throw new TypeError("DgenProxy.follow: idleTimeout must be a positive duration")
+  if (!(durationToMillis(idleTimeout) > 0)) {
+    throw new TypeError(`DgenProxy.follow: idleTimeout must be a positive duration${adviseOnMonths(idleTimeout)}`)
   }
   let delayMillis = FIRST_DELAY_MILLIS
   const backOff = Effect.fnUntraced(function*(startedAt: number) {

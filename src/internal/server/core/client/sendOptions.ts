@@ -1,7 +1,7 @@
 /** Validates the options of a message: `idempotencyKey` and `timeToLive`. */
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import { mustBe } from "../../../base/options/options.ts"
 import { durationToMillis } from "../../../base/options/timeInput.ts"
 import { findUnknownOption, type OptionPlaces } from "../../../base/options/unknownOptions.ts"
 import { isIdempotencyKey, MAX_IDEMPOTENCY_KEY_BYTES } from "../../../queue/envelope.ts"
@@ -28,7 +28,7 @@ export const checkSendOptions = (
   names?: ReadonlyArray<string>
 ): Result.Result<SendTerms, InvalidOption> => {
   const invalid = (option: string, expected: string, value: unknown) =>
-    Result.fail(new InvalidOption({ server, option, problem: `must be ${expected}, not ${formatArgument(value)}` }))
+    Result.fail(new InvalidOption({ server, option, problem: mustBe(expected, value) }))
   if (options === undefined) return NO_TERMS
   if (!Predicate.isObject(options)) return invalid("options", "an object", options)
   const unknown = names && findUnknownOption(options, names, SEND_OPTION_PLACES)
