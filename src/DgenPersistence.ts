@@ -26,7 +26,8 @@ import type { Tenant } from "./Tenant.ts"
  *   interrupted, and its outcome is discarded.
  *
  * Completed and failed elements remain until `PersistedQueue.layerCleanup` removes them. Using a queue under another `Tenant`
- * than that of this layer is a defect.
+ * than that of this layer is a defect. Give a `delay` or a `timeToLive` in days, because Effect counts the months and years
+ * of a `Temporal.Duration` as zero before this store sees them.
  *
  * **Example** (Offering an element twice)
  *
