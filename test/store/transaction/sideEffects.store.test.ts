@@ -110,6 +110,10 @@ storeSuite((store, backend) => {
     const refusal = yield* refusalOf(readOrder() as Effect.Effect<unknown, unknown>)
     assert.include(refusal.message, "Remove the inner Tenant.transact")
     assert.match(refusal.stack!.split("\n")[1]!, /at readOrder /)
+    const Add = () => Effect.as(readOrder() as Effect.Effect<unknown>, DgenServer.reply(1, 1))
+    const nesting = Counter.behaviour({ init: Effect.succeed(0), handlers: { Add, Note: () => DgenServer.noReply(0) } })
+    const cause = yield* Effect.flip(Effect.sandbox(transact(nesting.callTx("Add", undefined, { tuid: [1] }))))
+    assert.include(Cause.pretty(cause), "so remove Tenant.transact")
   })
 
   test("a cache does not keep the refusal of its lookup for later callers", function*(charge, charges) {

@@ -342,7 +342,8 @@ export class ImpureHandler extends Schema.TaggedError<ImpureHandler>("effect-dge
         "handler's outcome, and run it in layerActions. To continue later, set a timer with castLaterSelfTx"
       : `${handler} used ${this.operation}, which is not transactional and would be repeated on every retry. ` +
         (this.operation === "Tenant.transact"
-          ? "A handler already runs in a transaction, so remove Tenant.transact, and run its effect directly"
+          ? "A handler already runs in a transaction, so remove Tenant.transact, and run its effect directly. " +
+            "If it must commit separately, move this work to an action"
           : "Send with castTx, read and write with Transaction, or move this work to an action")
   }
 }
