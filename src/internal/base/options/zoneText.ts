@@ -10,7 +10,16 @@ import { MONTHS } from "./dateText.ts"
 
 const WEEKDAYS = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 
-const UTC_NAMES = ["z", "ut", "utc", "gmt", "etc/utc", "etc/gmt", "coordinated universal time", "greenwich mean time"]
+const UTC_NAMES = new Set([
+  "z",
+  "ut",
+  "utc",
+  "gmt",
+  "etc/utc",
+  "etc/gmt",
+  "coordinated universal time",
+  "greenwich mean time"
+])
 
 /** A comment can contain another, and one that is not closed reaches to the end. */
 const COMMENT = /\((?:[^()]|\([^()]*\))*\)?/g
@@ -23,7 +32,7 @@ const ZONE_LIKE = /\b[A-Z]{3,5}\b|\b[A-Z]T\b|\b[a-z]{1,2}[des]t\b|\b[A-Za-z]+\/[
 
 const isUtcOrPartOfDate = (words: string): boolean => {
   const text = words.toLowerCase()
-  return UTC_NAMES.includes(text) || [...WEEKDAYS, ...MONTHS].some((name) => name.startsWith(text))
+  return UTC_NAMES.has(text) || [...WEEKDAYS, ...MONTHS].some((name) => name.startsWith(text))
 }
 
 /** Returns whether a string may name a zone that JavaScript skips, and has none that it reads. */
