@@ -209,6 +209,20 @@ storeSuite((name, backend) => {
     )
 
     test(
+      "an index function that reverses a list of the state in place is told what to write instead",
+      Effect.gen(function*() {
+        const tags = DgenServer.index((state: State) => (state.tags as Array<State["tags"][number]>).reverse())
+        const host = yield* Layer.build(makeUsers({ tags }).layer())
+        const ada = yield* Effect.provide(User.hosted({ tuid: ["ada"] }), host)
+        const { message } = yield* Effect.flip(ada.call("SetTags", [["a", 1], ["b", 2]]))
+        assert.match(
+          message,
+          /the index "tags" tried to change the state, which is frozen\. Use toSorted or toReversed/
+        )
+      })
+    )
+
+    test(
       "the indexes of a server share one size limit, and a new index cannot invalidate the keys of the others",
       Effect.gen(function*() {
         const tags = DgenServer.index((state: State) => state.tags)

@@ -30,6 +30,7 @@ import type { Attempt, ReadMode } from "../../../store/transaction/attempt/attem
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { type CompiledIndex, IndexNotReady } from "../../definition/indexes.ts"
 import type { Definition } from "../../definition/model.ts"
+import { freezeDeep } from "../../state/freeze.ts"
 import * as Header from "../../storage/header.ts"
 import { ServerKeys } from "../../storage/layout.ts"
 import { readState } from "../../storage/state.ts"
@@ -147,7 +148,8 @@ export class IndexReader {
       const read = header &&
         (yield* Effect.result(Effect.provideService(readState(this.#definition, keys, header), CurrentAttempt, tx)))
       if (read?._tag === "Success") {
-        const computed = computeKeys(this.#index, { definition: this.#definition, keys }, read.success.state)
+        const state = freezeDeep(read.success.state)
+        const computed = computeKeys(this.#index, { definition: this.#definition, keys }, state)
         if (Result.isSuccess(computed)) return { tuid, keys: computed.success }
       }
       // The keys cannot be computed, so the server's stored entries stand in for them.
