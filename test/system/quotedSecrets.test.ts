@@ -241,14 +241,18 @@ it("a part of a secret, a short secret and one in a collection are hidden, also 
   const received = {
     token: HashMap.make(["a", Redacted.make("sk_live_abcdefghijklmnop")]),
     more: new Map([["b", Redacted.make({ cvv: 737, flag: "1" })]]),
+    pins: new Set([Redacted.make("9042")]),
+    keys: Redacted.make(new Set(["whsec_0123456789"])),
     plain: "the customer"
   }
   const inner = Object.assign(new Error("the customer has 1 code 737, not 7370"), { code: 737 })
+  inner.cause = new Error("the PIN 9042 does not open whsec_0123456789")
   const error = new Error(`"sk_live_ab"... is not valid JSON`, { cause: inner })
   const cause = hideQuotedSecrets(Cause.die(error), received, "all")
   const text = formatCause(cause)
   assert.include(text, `"<redacted>"... is not valid JSON`)
   assert.include(text, "the customer has 1 code <redacted>, not 7370")
+  assert.include(text, "the PIN <redacted> does not open <redacted>")
   assert.notMatch(text, /sk_live|code:? 737\b/)
   assert.strictEqual(Cause.squash(cause), error)
 })
