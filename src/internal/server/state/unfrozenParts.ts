@@ -4,6 +4,7 @@
  *
  * The cost of a message must not grow with the unchanged part of a state. So only the terms among the declared fields
  * are watched, and not the items of records and of components. Of each term, at most `MAX_WATCHED_BYTES` are watched.
+ * A sample of the runs compares the rest (`snapshot.ts`).
  */
 import { isBytes } from "../../base/platform/realms.ts"
 import { containerOf, copyOther, equalsCopy } from "./containers.ts"

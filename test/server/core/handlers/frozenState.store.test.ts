@@ -297,7 +297,8 @@ storeSuite((name, backend) => {
           code.locked = ({ order }) =>
             DgenServer.update((state: any) => DgenServer.reply(undefined, { ...state, order }))
           const calls = Effect.all([shop.call("Pure", null), shop.call("Act"), shop.call("Locked", null)])
-          return yield* Effect.andThen(calls, countWork(calls))
+          // The state has bytes, so the first runs of each handler compare all of it.
+          return yield* Effect.andThen(Effect.replicateEffect(calls, 8), countWork(calls))
         })
         assert.isBelow(yield* workOf(5_000), (yield* workOf(200)) + 2_000)
       })

@@ -19,7 +19,7 @@ import { isHalt } from "../../definition/outcome.ts"
 import { StateCopy } from "../../state/stateCopy.ts"
 import { formatSpanSubject, serverIdentity } from "../../storage/layout.ts"
 import { secretSources } from "../handlers/invoke.ts"
-import { detectStateMutation } from "../handlers/stateChanges.ts"
+import { checkSideEffect } from "../handlers/stateChanges.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { runSideEffect, type SideEffectResult } from "./runSideEffect.ts"
 
@@ -91,7 +91,7 @@ const runMessageActions = Effect.fnUntraced(
         Effect.provideService(SideEffectIdentities, identities),
         (handling) => hidingQuotedSecrets(handling, secretSources(server, request.payload, state), "all")
       )
-      const exit = yield* runAfterCommit(server, description, detectStateMutation(server, description, state, run))
+      const exit = yield* runAfterCommit(server, description, checkSideEffect(server, description, state, run))
       if (Exit.isFailure(exit)) {
         const text = `${server.name}: ${description} crashed`
         const ids = { ...serverIdentity(server), action: request.tag, messageId: id }

@@ -352,8 +352,8 @@ export class ImpureHandler extends Schema.TaggedError<ImpureHandler>("effect-dge
  * The defect of a handler that has tried to change its state in place. The state is frozen, because such a change would
  * not be stored. The message counts as crashed, and nothing is committed. `cause` is the error of the statement.
  *
- * A `Uint8Array` or a `URL` cannot be frozen, so it is compared after the handler, unless it is large or in a collection.
- * Strict mode compares all parts that cannot be frozen.
+ * A `Uint8Array`, a `URL` and an instance of your own class cannot be frozen. They are compared after a handler's first
+ * runs in a process, and after a sample of the later ones. Strict mode compares them after every run.
  *
  * @since 0.1.0
  * @category errors
@@ -365,7 +365,7 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
   override get message(): string {
     return `${this.server} ${this.tuid}: the state passed to ${this.handler} was mutated in place (${this.problem}). ` +
       "Such a change cannot be stored. Return a new state instead, such as { ...state, items: [...state.items, item] }. " +
-      "Copy an array, a Map, a Set, a Date or a URL before you sort or change it"
+      "Copy an array, a Map, a Set, a Date, a URL or an instance of your own class before you sort or change it"
   }
 }
 

@@ -322,8 +322,9 @@ const toCallerFailure = (
       // A `blockage` is a temporary obstacle, such as a full queue. It would only delay a queued message, so the caller
       // gets an error and not a defect.
       if (failure.blockage !== undefined) return Effect.fail(failure.blockage.error)
-      // A real crash drops the callee's cached state. A look-ahead is only a trial run that finds keys to prefetch.
-      if (!tx.isLookAhead) AttemptStates.of(tx).evict(server.keys)
+      // A crash drops the callee's cached state. A look-ahead is only a trial run that finds keys to prefetch, so its crash
+      // counts only if it has failed the real attempt, as a change of the state in place does.
+      if (!tx.isLookAhead || tx.realAttempt?.isAborted()) AttemptStates.of(tx).evict(server.keys)
       return withServerIdentity(server, Effect.fail(Cause.squash(failure.cause))).pipe(
         Effect.catchIf(isRejectedState, Effect.fail, Effect.die)
       )

@@ -79,6 +79,7 @@ const lookAhead = Effect.fnUntraced(function*(tx: Attempt, work: Work, limit: { 
   const options = Struct.pick(tx, ["attemptId", "attemptNumber", "earlier", "keyspace", "timeMillis"])
   const attempt = new Attempt(guessingDriver(tx.reads, guesses, limit.reads), options)
   attempt.isLookAhead = true
+  attempt.realAttempt = tx
   attempt.workClass = tx.workClass
   yield* Effect.exit(provideAttempt(work(guesses), attempt))
   attempt.close()
