@@ -37,6 +37,21 @@ const commitExternally = (other: DatabaseSync, key: string, value: string | unde
 const value = (text: string): Uint8Array => bytes(text)
 
 describe("ReadCache", () => {
+  it("an idle ReadCache forgets its values within ten minutes, because another process may have erased them", () => {
+    vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout"] })
+    try {
+      const cache = new ReadCache()
+      for (const key of ["first", "second"]) {
+        cache.recordRead(key, value("personal data"))
+        assert.isTrue(cache.has(key))
+        vi.advanceTimersByTime(600_000)
+        assert.isFalse(cache.has(key))
+      }
+    } finally {
+      vi.useRealTimers()
+    }
+  })
+
   it("ReadCache serves values, absent keys and empty ranges", () => {
     const cache = new ReadCache()
     cache.recordRead("a", value("1"))

@@ -9,6 +9,8 @@
  *    commits.
  * 2. Memory use is bounded by the number and size of entries, regardless of the size of the store. It counts in the
  *    process's memory budget for caches, because a process can open many files.
+ * 3. The cache is emptied every `LIFETIME_MILLIS`. A small state fits into one value, and an idle process would
+ *    otherwise keep it after another process has purged it.
  */
 import { type CompactValue, fromCompact, toCompact } from "../../base/encoding/bytes.ts"
 import { CacheEntry, processBudget } from "../../base/memory/cacheBudget.ts"
@@ -36,6 +38,8 @@ const ENTRY_BYTES = 800
 /** Number of insertions between two updates of the budget. */
 const BUDGET_INTERVAL = 32
 
+const LIFETIME_MILLIS = 240_000
+
 const isCacheable = (key: string, value: OptionalValue): boolean =>
   key.length <= MAX_KEY_BYTES && (value?.length ?? 0) <= MAX_VALUE_BYTES
 
@@ -50,6 +54,7 @@ export class ReadCache {
   readonly #emptyRanges = new SortedMap<string>()
   readonly #cacheEntry = new CacheEntry<ReadCache>(processBudget, this, (cache) => cache.clear())
   #insertions = 0
+  #clearTimer: ReturnType<typeof setTimeout> | undefined
 
   has(key: string): boolean {
     return this.#young.has(key) || this.#old.has(key)
@@ -108,6 +113,8 @@ export class ReadCache {
 
   /** Empties the cache. That is safe at any time. */
   clear(): void {
+    clearTimeout(this.#clearTimer)
+    this.#clearTimer = undefined
     this.#cacheEntry.remove()
     this.#young.clear()
     this.#old.clear()
@@ -134,6 +141,7 @@ export class ReadCache {
       this.#young = new Map()
     }
     this.#young.set(key, cached)
+    this.#clearTimer ??= setTimeout(() => this.clear(), LIFETIME_MILLIS).unref()
     this.#countInsertion()
   }
 

@@ -64,7 +64,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     addShutdown(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
   yield* Effect.uninterruptible(Effect.flatMap(worker, stopWith))
 
-  if (!isEnded(server)) StateCache.of(tenant).hold(server.cache)
+  if (!isEnded(server)) StateCache.of(tenant).hold(server.cache, { endsByItself: options.consume })
   yield* Scope.provide(tenant.recovery.addStep(restoreServer(server, options)), scope)
   yield* Scope.provide(addIdleCheck(tenant, checkStartedServer(server), dueOfStartedServer(server)), scope)
   if (definition.lockingTags.length > 0 && options.lockTimeoutMillis === Infinity) {

@@ -118,7 +118,7 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   readonly heartbeatTimeout?: Duration.Input | undefined
   /** Maximum number of concurrent locked handlers. At the limit, messages that can lock wait. Default: 1,000. */
   readonly maxLocked?: number | undefined
-  /** How long the state of an idle server stays cached in memory. Default: 5 minutes. */
+  /** How long the state of an idle server stays cached in memory, even after a purge. Default: 5 minutes. */
   readonly idleTimeToLive?: Duration.Input | undefined
   /** Maximum number of idle servers whose state is cached in memory. Default: 10,000. */
   readonly maxResident?: number | undefined

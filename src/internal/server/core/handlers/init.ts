@@ -23,6 +23,8 @@ export const loadOrInit = (
   header: Header.ServerHeader | undefined
 ): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
   if (header !== undefined) return loadRecord(server, header)
+  // Messages that store nothing would keep a purged server's last state in its host. A look-ahead only guesses the header.
+  if (!tx.isLookAhead) server.cache.drop()
   if (tx.keyspace.backend.isSharded !== true) return runInit(server, tx, invoker)
   // A read in the middle of the batch would start a look-ahead, an extra run of the handlers to find their reads.
   const catalog = tx.prefetch(() => [catalogKey(server.keys)])
