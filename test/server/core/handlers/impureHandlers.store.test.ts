@@ -176,7 +176,8 @@ storeSuite((name, backend) => {
           )
           const error = yield* atOnce(Effect.flip(server.call("Call", "pay")))
           assert.deepInclude(error, { _tag: "DeadLettered", attempts: 1 })
-          assert.include(String(error), "move this work to an action")
+          const advice = place === "a caught transaction" ? "remove Tenant.transact" : "move this work to an action"
+          assert.include(String(error), advice)
           yield* server.call("Call", "next")
           yield* Effect.sleep("2 seconds")
           assert.deepStrictEqual([bank.counts.charges, yield* server.state], [0, ["next"]])
