@@ -4,6 +4,8 @@
  * The reason has no field of its own. An older release would find a row with another field corrupt, and workflows have
  * recorded `DeadLettered` in their histories. So the marks below are part of the stored format, and must never change.
  * Only this module writes and reads them, and any text after a mark can be reworded.
+ *
+ * Browsers load this module with the errors of servers, so it imports nothing.
  */
 
 /**

@@ -44,6 +44,7 @@ describe("a definition in a browser", () => {
     assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
     const unexpected = libraryModules.filter((id) =>
       id !== "internal/base/collections/getOrCreate.ts" &&
+      id !== "internal/queue/deadLetterCause.ts" &&
       !/^internal\/base\/platform\/(?:acrossCopies|effectInternals|realms|version)\.ts$/.test(id) &&
       !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:base\/(?:encoding|diagnostics|options|redaction)|adapters\/proxy\/definition|server\/(?:definition|errors))\//
         .test(
