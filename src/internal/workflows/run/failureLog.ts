@@ -49,8 +49,10 @@ export class Callers {
   /** Whether a caller or a parent awaits the result. It must run before `tx` wakes the parents, which clears their waits. */
   isAwaited(tx: Attempt, address: Address, parents: ReadonlyArray<Address>): Effect.Effect<boolean> {
     const key = childKey(address)
-    // A parent that still has events to replay does not count, because one may be a timeout that ends this wait.
-    const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame?.run.loop.marks.next === undefined)
+    // A parent that still has events to replay does not count, because one may be a timeout that ends this wait. Nor
+    // does one that has interrupted the execution, and only waits for its end.
+    const receives = ({ endings, loop }: Run) => loop.marks.next === undefined && !endings.children.has(key)
+    const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame === undefined || receives(frame.run))
     if (hasCaller) return Effect.succeed(true)
     // A suspended parent has stored what it waits for.
     return Effect.map(
