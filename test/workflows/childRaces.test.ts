@@ -62,7 +62,7 @@ test("a timeout that has interrupted a child also wins after a crash, although a
   const [old, approver] = [yield* startControlled(Flow.toLayer(() => order)), yield* startControlled(Layer.empty)]
   const [crash, late] = [yield* old.holdDurability("released"), yield* approver.hold("gate")]
   yield* Effect.all([start(), Effect.forkChild(approver.run(openGate(Flow, 1))), late.reached, crash.reached])
-  assert.isTrue((yield* detailOf(1, Child)).isInterrupting)
+  assert.strictEqual((yield* detailOf(1, Child)).status, "interrupted")
   const replay = Effect.all([late.release, requeue, startFlow(order)])
   assert.strictEqual(yield* old.whileAsleep(Effect.andThen(replay, Effect.flip(result))), "too late")
 })
@@ -76,18 +76,19 @@ const resumeWithoutChild = Effect.fnUntraced(function*(ending: Body) {
 
 test("a resumed parent that fails interrupts the child that it has just started again", function*() {
   yield* resumeWithoutChild(Effect.fail("declined"))
-  assert.isTrue((yield* detailOf(1, Child)).isInterrupting)
+  assert.strictEqual((yield* detailOf(1, Child)).status, "interrupted")
 })
 
 test("a resumed parent that succeeds protects the child that it has just started again", function*() {
   yield* resumeWithoutChild(Effect.succeed("done"))
   yield* startProcess(Other.toLayer(() => inOrder(startChild, Effect.fail("declined"))))
   yield* Effect.flip(Other.execute({ n: 1 }))
-  assert.isFalse((yield* detailOf(1, Child)).isInterrupting)
+  assert.deepInclude(yield* detailOf(1, Child), { status: "running", isInterrupting: false })
 })
 
 test("a retried parent whose child was removed gets a defect, and does not wait for it", function*() {
-  yield* startFlow(inOrder(startChild, step([], "charge", failOnce()), awaitChild))
+  // The parent only joins this child, so its failure spares the child, and it has no copy of a result.
+  yield* Effect.all([startChild, startFlow(inOrder(startChild, step([], "charge", failOnce()), awaitChild))])
   yield* Effect.all([Effect.flip(result), forceRemoval("Child"), retry({ force: true })])
   assert.include(yield* defectOf(result), "no longer exists")
 })
@@ -124,7 +125,7 @@ test("a resumed parent gets the result of a child that its defect has spared, an
 test("a retry needs no force to keep a child that has succeeded before its interrupt could apply", function*() {
   yield* startProcess(Child.toLayer(() => Effect.as(Workflow.addFinalizer(() => Effect.asVoid(awaitGate)), "parcel")))
   yield* startFlow(inOrder(startChild, step([], "charge", Effect.delay(failOnce(), 100)), awaitChild))
-  yield* Effect.all([Effect.flip(result), finishChild, retry()])
+  yield* Effect.all([start(), untilWaiting("Child"), finishChild, Effect.flip(result), retry()])
   assert.strictEqual(yield* result, "parcel")
 })
 

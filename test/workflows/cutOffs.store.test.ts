@@ -47,7 +47,7 @@ const lateAfter = (log: Log, effect: Body) =>
   Effect.raceFirst(effect, Effect.andThen(step(log, "limit", after(log, "confirm")), Effect.fail("late")))
 
 /**
- * A trip fails, and a detached fork gets the hotel's answer only once the car's compensation has begun. Effect then runs
+ * A trip fails, and the fork of a finalizer gets the hotel's answer only once the car's compensation has begun. Effect then runs
  * `cancel` at once, in that fork. The car's compensation ends after the answer and `linger`.
  */
 const lateBooking = (
@@ -58,7 +58,7 @@ const lateBooking = (
   const booking = Flow.withCompensation(step(log, "hotel", after(log, "return car")), () => cancel)
   const returnCar = step(log, "return car", Effect.andThen(linger, Effect.sleep(300)))
   const car = Flow.withCompensation(step(log, "car"), () => Effect.asVoid(Effect.orDie(returnCar)))
-  return inOrder(Effect.as(Effect.forkDetach(booking), ""), car, flight(log))
+  return inOrder(car, Effect.onError(Effect.fail("sold out"), () => Effect.forkDetach(booking)))
 }
 
 const hangsOnce = () => atFirst<void, never, never>(Effect.never, Effect.void)
@@ -105,7 +105,7 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
       (log) => Effect.andThen(Effect.forkDetach(guarded(log, hotel(log))), flight(log))
     ],
     "it succeeds in a detached fork during the compensations, and its own compensation has not ended": [
-      ["hotel"],
+      ["hotel", "cancel"],
       (log) => lateBooking(log, Effect.asVoid(Effect.orDie(step(log, "cancel", Effect.never))), Effect.void)
     ],
     "it succeeds in a detached fork during the compensations, and its own compensation dies": [
@@ -120,7 +120,7 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
       ["hotel"],
       (log) => step(log, "trip", concurrently(guarded(log, hotel(log)), flight(log)) as Work)
     ],
-    "it is a child": [["Child"], (log) => late(guarded(log, Child.execute({ n: 1 })))],
+    "it is a child that has never run": [[], (log) => late(guarded(log, Child.execute({ n: 1 })))],
     "it has no compensation": [[], (log) => concurrently(hotel(log), flight(log))],
     "it was forked before withCompensation began": [
       [],
@@ -194,15 +194,14 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
   )
 
   test(
-    "after a cancel before the first run, a detached fork's activity is listed, and its request is not sent",
+    "after a cancel before the first run, detached forks start no activity and send no request",
     Effect.gen(function*() {
       const log: Log = []
-      const notify = Workflow.addFinalizer(() => Effect.asVoid(Effect.orDie(step(log, "notify", after(log, "hotel")))))
+      const notify = Workflow.addFinalizer(() => Effect.asVoid(Effect.orDie(step(log, "notify", Effect.sleep(300)))))
       const forks = Effect.all([Effect.forkDetach(guarded(log, hotel(log))), Effect.forkDetach(request(log, "charge"))])
       yield* Effect.all([start(), interrupt, startFlow(Effect.andThen(Effect.all([notify, forks]), awaitGate))])
       assert.strictEqual((yield* untilEnded).status, "interrupted")
-      assert.sameMembers(log, ["hotel", "notify"])
-      assert.deepStrictEqual(yield* cutOff, ["hotel"])
+      assert.deepStrictEqual([log, yield* cutOff], [["notify"], []])
     })
   )
 

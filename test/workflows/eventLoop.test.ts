@@ -430,7 +430,7 @@ describe("after a defect, a rewind of a workflow's event loop", () => {
     signal(first, ...keys)
     first.loop.end("failed")
     signal(first, ...finalizers)
-    first.loop.rewind((key) => key === "died")
+    first.loop.rewind((key) => key === "died", (key) => key === "ended")
     return start(body, first.loop.takeMarks())
   }
 
@@ -445,6 +445,11 @@ describe("after a defect, a rewind of a workflow's event loop", () => {
     assert.deepStrictEqual([replay.delivered, replay.loop.counts.cancelled], [["kept"], 0])
   })
 
+  it("discards the end of what the defect has cancelled, so that repaired code need not cancel it", () => {
+    const body: Body = (wait) => Effect.andThen(Effect.race(wait("winner"), wait("loser")), wait("ended"))
+    assert.deepStrictEqual(rewind(body, ["winner", "ended"]).delivered, ["winner"])
+  })
+
   it("keeps the winner of a race, and all events before it", () => {
     const body: Body = (wait) => Effect.all([wait("died"), Effect.race(wait("winner"), wait("loser")), wait("last")])
     assert.deepStrictEqual(rewind(body, ["died", "winner", "last"]).delivered, ["died", "winner", "last"])
@@ -453,7 +458,7 @@ describe("after a defect, a rewind of a workflow's event loop", () => {
   it("frees the replay from the waits that were open", () => {
     const first = start((wait) => both(wait("died"), wait("open")))
     signal(first, "died")
-    first.loop.rewind((key) => key === "died")
+    first.loop.rewind((key) => key === "died", (key) => key === "ended")
     assert.isEmpty(new Marks(first.loop.takeMarks()).missing)
   })
 

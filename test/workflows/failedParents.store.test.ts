@@ -5,7 +5,6 @@ import { Admin, Backend, type DgenWorkflow, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import type { RetryOptions } from "../../src/internal/tools/admin/workflows/retry.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { atOnce } from "../support/within.ts"
 import { aroundCommits, awaitGate, awaitSignal, Child, concurrently, detailOf, Flow, inOrder } from "./observe.ts"
 import { refuse, signal, start, undoable, untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
 import { type Body, define, openGate, startProcess, step, UNCACHED, workflowSuite } from "./support.ts"
@@ -96,8 +95,8 @@ workflowSuite("parents that fail", (test) => {
       Flow
     ],
     [
-      "the child of a parent that catches its error",
-      Effect.orElseSucceed(concurrently(child(), Effect.delay(failed, 100)), () => ""),
+      "the discarded child of a parent that catches its error",
+      Effect.orElseSucceed(inOrder(discarded(), concurrently(child(), Effect.delay(failed, 100))), () => ""),
       "succeeded",
       Flow
     ],
@@ -202,7 +201,7 @@ workflowSuite("parents that fail", (test) => {
   )
 
   test(
-    "an activity that the child has begun ends and is compensated, and the parent does not wait for that",
+    "an activity that the child has begun ends and is compensated before the parent compensates",
     Effect.gen(function*() {
       const [log, proceed] = [[] as Array<string>, Latch.makeUnsafe()]
       yield* startProcess(Layer.merge(
@@ -210,9 +209,9 @@ workflowSuite("parents that fail", (test) => {
         Child.toLayer(() => undoable(log, "ship", proceed.await))
       ))
       yield* Effect.all([start(), untilTrue(() => log.includes("ship")), openGate(Flow, 1)])
-      yield* atOnce(untilStatus("failed"))
-      yield* Effect.andThen(proceed.open, untilStatus("interrupted", 1, Child))
-      assert.deepStrictEqual(log, ["pay", "ship", "undo pay", "undo ship"])
+      yield* until(detailOf(1, Child), ({ isInterrupting }) => isInterrupting)
+      yield* Effect.all([untilStatus("suspended"), proceed.open, untilStatus("failed")])
+      assert.deepStrictEqual(log, ["pay", "ship", "undo ship", "undo pay"])
     })
   )
 

@@ -356,14 +356,15 @@ workflowSuite("failures", (test) => {
         const { lines, logged } = captureFailures()
         const parent = inOrder(
           Child.execute({ n: 1 }, { discard: true }),
+          Child.execute({ n: 2 }, { discard: true }),
           Effect.as(Effect.timeoutOption(Child.execute({ n: 2 }), "2 seconds"), ""),
           Effect.flip(Child.execute({ n: 3 }))
         )
         const children = Child.toLayer(() => inOrder(awaitGate, Effect.fail("no")))
         yield* logged(startProcess(Layer.merge(Flow.toLayer(() => parent), children), options))
         yield* Effect.andThen(start(), untilResult(Child, 3, "Suspended"))
-        yield* untilStatus("suspended")
         for (const n of [1, 2, 3]) {
+          yield* untilStatus("suspended")
           yield* Effect.andThen(openGate(Child, n), untilStatus("failed", n, Child))
           if (n < 3) yield* untilTrue(() => lines.length >= n)
         }

@@ -120,7 +120,7 @@ workflowSuite("interrupts", (test) => {
   )
 
   test(
-    "an interrupted parent compensates and ends while its child is in an activity, and the child compensates later",
+    "an interrupted parent waits while its child is in an activity, and compensates after the child",
     Effect.gen(function*() {
       const log: Array<string> = []
       const proceed = Latch.makeUnsafe()
@@ -130,10 +130,10 @@ workflowSuite("interrupts", (test) => {
       ))
       const id = yield* start
       yield* untilTrue(() => log.includes("ship"))
-      yield* Effect.andThen(interrupt(id), untilStatus(id, "interrupted"))
-      assert.deepStrictEqual(log, ["pay", "ship", "undo pay"])
-      yield* Effect.andThen(proceed.open, untilResult(Child, 1, "Complete"))
-      assert.deepStrictEqual(log, ["pay", "ship", "undo pay", "undo ship"])
+      yield* Effect.all([interrupt(id), Effect.sleep("5 seconds"), untilStatus(id, "suspended")])
+      assert.deepStrictEqual(log, ["pay", "ship"])
+      yield* Effect.andThen(proceed.open, untilStatus(id, "interrupted"))
+      assert.deepStrictEqual(log, ["pay", "ship", "undo ship", "undo pay"])
     })
   )
 
@@ -220,7 +220,7 @@ workflowSuite("interrupts", (test) => {
       yield* Effect.all([proceed.open, committed.await, run(interrupt(id)), interrupted.open])
       yield* untilStatus(id, "interrupted")
       const child = yield* Tenant.transact(Admin.workflows.get("Child", yield* Child.executionId({ n: 1 })))
-      assert.isTrue(child.isInterrupting)
+      assert.strictEqual(child.status, "interrupted")
     })
   )
 

@@ -215,8 +215,8 @@ workflowSuite("limits", (test) => {
         yield* Effect.all([serve(flow, (n) => step(log, `${n}`, release.await)), serve(Parent, () => fanOut)])
         const id = yield* Parent.execute({ n: 1 }, { discard: true })
         yield* Effect.all([untilTrue(() => log.length > 0), Effect.sleep(200), Parent.interrupt(id)])
-        yield* Effect.all([untilStatus("interrupted", 1, Parent), release.open])
         yield* Effect.forEach(range(0, 12).filter((n) => `${n}` !== log[0]), (n) => untilStatus("interrupted", n))
+        yield* Effect.all([release.open, untilStatus("interrupted", 1, Parent)])
         assert.lengthOf(log, 1)
       })
     )
@@ -340,7 +340,7 @@ workflowSuite("limits", (test) => {
       `the backlog of a key uses a limit that a deployment has ${change}`,
       Effect.gen(function*() {
         const [log, flow] = [[] as Array<string>, limited(ONE_PER_KEY)]
-        const old = yield* serve(flow, (n) => step([], "work", n < 100 ? Effect.never : Effect.void), SHORT)
+        const old = yield* serve(flow, (n) => step([], `${n}`, n < 100 ? Effect.never : Effect.void), SHORT)
         yield* Effect.all([enqueue(flow, range(0, 8)), flow.execute({ n: 100 }), old.stop])
         yield* serve(next, (n) => step(log, `${n}`, Effect.never), SHORT)
         yield* Effect.all([untilTrue(() => log.length >= peak), Effect.sleep(200)])

@@ -1,5 +1,5 @@
 /** Helpers that observe a workflow's process from the outside, and move an execution to another process. */
-import { type Duration, Effect, Latch, Schedule, Schema } from "effect"
+import { type Duration, Effect, Latch, Schedule, Schema, Struct } from "effect"
 import { Admin, Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
@@ -134,7 +134,7 @@ export const storeAsOlderRelease = Effect.fnUntraced(function*(n = 1) {
   const address = { workflow: "Flow", id: yield* Flow.executionId({ n }) }
   yield* Tenant.transact(Effect.gen(function*() {
     const tx = yield* CurrentAttempt
-    const { guarded: _, ...entry } = (yield* readEntry(tx, address, "history", ["payload"]))!
+    const entry = Struct.omit((yield* readEntry(tx, address, "history", ["payload"]))!, ["guarded", "rules"])
     writeEntry(tx, keyOf(tx, address, "history", ["payload"]), entry)
   }))
 })

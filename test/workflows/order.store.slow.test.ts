@@ -7,7 +7,6 @@ import { Activity, DurableClock, DurableDeferred } from "effect/workflow"
 import { makeWebCrypto } from "../../src/internal/base/platform/webCrypto.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { untilTrue } from "../support/until.ts"
-import { within } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -126,7 +125,8 @@ workflowSuite("races", (test) => {
     Effect.gen(function*() {
       const log: Array<string> = []
       yield* startProcess(Child.toLayer(() => awaitGate))
-      yield* replayAtGate(shipOrRefund(log, DEADLINES["Effect.timeout"]!(Child.execute({ n: 1 }), 900)))
+      const late = DEADLINES["Effect.timeout"]!(Child.execute({ n: 1 }), 900)
+      yield* replayAtGate(shipOrRefund(log, inOrder(Child.execute({ n: 1 }, { discard: true }), late)))
       yield* Effect.andThen(openGate(Child, 1), Child.execute({ n: 1 }))
       assert.deepStrictEqual([yield* finish(), log], ["refund", ["refund"]])
     })
@@ -303,12 +303,14 @@ workflowSuite("order of events", (test) => {
   )
 
   test(
-    "a cancelled activity that never ends delays the following steps only once",
+    "the following steps wait for a cancelled activity, however long it takes to end",
     Effect.gen(function*() {
       const [log, released] = [[] as Array<string>, Latch.makeUnsafe(false)]
       const stuck = step(log, "stuck", Effect.uninterruptible(Effect.andThen(openGate(Flow, 1), released.await)))
       yield* startFlow(inOrder(Effect.race(stuck, awaitGate), step(log, "a"), step(log, "b"), step(log, "c")))
-      assert.strictEqual(yield* Effect.ensuring(within(1_900, Flow.execute({ n: 1 })), released.open), "c")
+      yield* Effect.all([start(), untilTrue(() => log.length > 0), Effect.sleep("5 seconds")])
+      const before = [...log]
+      assert.deepStrictEqual([yield* Effect.andThen(released.open, Flow.execute({ n: 1 })), before], ["c", ["stuck"]])
     })
   )
 

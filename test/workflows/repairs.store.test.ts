@@ -274,7 +274,7 @@ workflowSuite("terminate", (test) => {
         const { counts } = yield* startFlow(semaphore.withPermits(1)(order))
         yield* Effect.andThen(untilTrue(() => counts.runs > 0), semaphore.releaseAll)
         assert.deepStrictEqual([yield* result, log], ["card", ["card", "notify"]])
-        assert.isFalse((yield* detailOf(1, Child)).isInterrupting)
+        assert.deepInclude(yield* detailOf(1, Child), { status: "running", isInterrupting: false })
         assert.deepStrictEqual((yield* terminate).requests, [])
       })
     )
@@ -288,7 +288,7 @@ workflowSuite("terminate", (test) => {
         yield* Effect.andThen(terminateSuccess(log), startFlow(body))
         const { unsettled } = yield* untilStatus("interrupted")
         assert.deepStrictEqual([namesOf(unsettled!), log], [["card"], ["card", "notify"]])
-        assert.isTrue((yield* detailOf(1, Child)).isInterrupting)
+        assert.strictEqual((yield* detailOf(1, Child)).status, "interrupted")
       })
     )
   }

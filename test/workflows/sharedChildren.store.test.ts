@@ -63,7 +63,9 @@ workflowSuite("children that others share", (test) => {
     "a detached start in an activity": runOther(inOrder(step([], "start", detached), failed)),
     "a parent that has succeeded and expired": runOther(discarded()),
     "an activity of a parent that has succeeded and expired": runOther(step([], "start", discarded())),
-    "a parent that has timed out, succeeded and expired": runOther(Effect.as(Effect.timeoutOption(child(), 100), "")),
+    "a parent that has timed out, succeeded and expired": runOther(
+      inOrder(discarded(), Effect.as(Effect.timeoutOption(child(), 100), ""))
+    ),
     "a compensation of a parent that has expired": runOther(inOrder(compensateWith(discarded()), failed)),
     "a parent that has succeeded and was removed": Effect.all([
       startOther(discarded()),

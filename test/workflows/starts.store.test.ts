@@ -199,7 +199,7 @@ workflowSuite("starts", (test) => {
     Effect.gen(function*() {
       const options = { leaseTimeout: "1 hour", shutdownGrace: 0 } as const
       const scoped = yield* Effect.scoped(Effect.gen(function*() {
-        const { run } = yield* startProcess(oneStep([], "old", () => Effect.never), options)
+        const { run } = yield* startProcess(oneStep([], "work", () => Effect.never), options)
         yield* run(warmUp)
         return yield* Effect.forEach(
           range(0, 5),
@@ -207,9 +207,9 @@ workflowSuite("starts", (test) => {
         ).pipe(Effect.tap(Effect.sleep(1)))
       }))
       yield* Fiber.interruptAll(scoped)
-      yield* startProcess(oneStep([], "new", () => Effect.void), options)
+      yield* startProcess(oneStep([], "work", () => Effect.void), options)
       const results = yield* Effect.timeout(Effect.forEach(range(0, 5), (n) => Flow.execute({ n })), "1 minute")
-      assert.deepStrictEqual(new Set(results), new Set(["new"]))
+      assert.deepStrictEqual(new Set(results), new Set(["work"]))
     })
   )
 

@@ -1,0 +1,161 @@
+/** Tests that no fork works beside the compensations of its function, and that unfinished detached work is listed. */
+import { assert } from "@effect/vitest"
+import { Effect, Fiber } from "effect"
+import { interrupt, result } from "./controlled.ts"
+import { awaitGate, Flow, inOrder, start, startFlow, storeAsOlderRelease, undoable, untilStatus } from "./observe.ts"
+import {
+  after,
+  child,
+  dying,
+  failUpon,
+  leftToSettle,
+  type Log,
+  SLOW,
+  slow,
+  startFamily,
+  untilEnded,
+  upon
+} from "./ownership.ts"
+import { type Body, step, UNCACHED, workflowSuite } from "./support.ts"
+
+const detach = (work: Body): Body => Effect.as(Effect.forkDetach(work), "")
+
+/** A charge whose refund is slow. */
+const charge = (log: Log): Body => Flow.withCompensation(step([], "charge"), () => Effect.orDie(slow(log, "refund")))
+
+const REFUND = ["refund", "end refund"]
+
+const fail = step([], "check", Effect.fail("no"))
+
+workflowSuite("forks of a function that fails or is interrupted", (test) => {
+  for (const [kind, work] of Object.entries({ activity: (log: Log) => step(log, "ship"), child: () => child() })) {
+    test(
+      `a detached fork starts no ${kind} during the compensations, and nothing is listed`,
+      Effect.gen(function*() {
+        const log: Log = []
+        const body = inOrder(charge(log), detach(Effect.delay(work(log), "1 second")), fail)
+        yield* Effect.andThen(startFamily(body, step(log, "ship")), Effect.flip(result))
+        assert.deepStrictEqual([log, yield* leftToSettle], [REFUND, []])
+      })
+    )
+  }
+
+  test(
+    "a failure cancels the activity of a detached fork, awaits its finalizer before any release, and lists it",
+    Effect.gen(function*() {
+      const log: Log = []
+      const lock = Effect.acquireRelease(step([], "lock"), () => Effect.orDie(step(log, "unlock")))
+      yield* startFlow(inOrder(charge(log), lock, detach(dying(log, "pack")), failUpon(log, "pack")), UNCACHED)
+      yield* Effect.flip(result)
+      assert.deepStrictEqual(log, ["pack", "killed pack", "unlock", ...REFUND])
+      assert.match((yield* leftToSettle).join(), /^the activity "pack".*a detached fork had not finished$/)
+    })
+  )
+
+  const OWNED: Record<string, (work: Body) => Effect.Effect<unknown, never, Effect.Services<Body>>> = {
+    forkChild: Effect.forkChild,
+    forkScoped: Effect.forkScoped,
+    "a fork that a release interrupts": (work) => Effect.acquireRelease(Effect.forkDetach(work), Fiber.interrupt)
+  }
+  for (const [kind, fork] of Object.entries(OWNED)) {
+    test(
+      `the activity of ${kind} ends before the compensations, and is not listed`,
+      Effect.gen(function*() {
+        const log: Log = []
+        yield* startFlow(inOrder(charge(log), Effect.andThen(fork(dying(log, "beat")), failUpon(log, "beat"))))
+        yield* Effect.flip(result)
+        assert.deepStrictEqual([log, yield* leftToSettle], [["beat", "killed beat", ...REFUND], []])
+      })
+    )
+  }
+
+  for (const [kind, fork] of Object.entries({ forkDetach: Effect.forkDetach, forkChild: Effect.forkChild })) {
+    test(
+      `after an interrupt, a fork of ${kind} starts nothing while the function waits for its child`,
+      Effect.gen(function*() {
+        const log: Log = []
+        const later = Effect.delay(step(log, "ship"), "1500 millis")
+        yield* startFamily(Effect.andThen(fork(later) as Effect.Effect<unknown>, child()), slow(log, "deploy"))
+        yield* Effect.all([start(), after(log, "deploy"), interrupt, untilStatus("interrupted")])
+        assert.deepStrictEqual(log, ["deploy", "end deploy"])
+      })
+    )
+  }
+
+  test(
+    "an uninterruptible booking in a detached fork ends first, and its compensation is retried like any other",
+    Effect.gen(function*() {
+      const log: Log = []
+      const crashOnce = Effect.suspend(() => log.lastIndexOf("cancel") === 2 ? Effect.die("down") : Effect.void)
+      const booking = Flow.withCompensation(slow(log, "book"), () => Effect.orDie(step(log, "cancel", crashOnce)))
+      yield* startFlow(inOrder(detach(Effect.uninterruptible(booking)), failUpon(log, "book")))
+      yield* Effect.andThen(start(), untilStatus("failed"))
+      assert.deepStrictEqual([log, yield* leftToSettle], [["book", "end book", "cancel", "cancel"], []])
+    })
+  )
+
+  test(
+    "a fork that an acquisition has started, and that nothing releases, ends before the compensations",
+    Effect.gen(function*() {
+      const log: Log = []
+      const body = inOrder(charge(log), Effect.uninterruptible(detach(dying(log, "beat"))), failUpon(log, "beat"))
+      yield* Effect.andThen(startFlow(body), Effect.flip(result))
+      assert.deepStrictEqual(log, ["beat", "killed beat", ...REFUND])
+    })
+  )
+
+  test(
+    "the fork of a finalizer goes on during the compensations",
+    Effect.gen(function*() {
+      const log: Log = []
+      const deposit = detach(inOrder(step(log, "look up"), step(log, "return deposit")))
+      yield* Effect.andThen(
+        startFlow(inOrder(charge([]), Effect.onError(fail, () => Effect.orDie(deposit)))),
+        Effect.flip(result)
+      )
+      assert.deepStrictEqual([log, yield* leftToSettle], [["look up", "return deposit"], []])
+    })
+  )
+
+  test(
+    "the detached fork of an execution that release 0.1 has started goes on, and is not listed",
+    Effect.gen(function*() {
+      const log: Log = []
+      const fork = detach(inOrder(upon(log, "refund"), step(log, "audit", Effect.never)))
+      yield* Effect.all([start(), storeAsOlderRelease(), startFlow(inOrder(charge(log), fork, fail)), untilEnded()])
+      assert.deepStrictEqual([log, yield* leftToSettle], [["refund", "audit", "end refund"], []])
+    })
+  )
+})
+
+workflowSuite("detached forks of a function that succeeds", (test) => {
+  const UNFINISHED: Record<string, readonly [work: Body, listed: RegExp]> = {
+    "an activity": [step([], "receipt", Effect.never), /^the activity "receipt"/],
+    "a sleep": [Effect.delay(step([], "survey"), "1 day"), /^what follows the sleep "1 day"/],
+    "a child that has not started": [child(), /^workflow "Child"/]
+  }
+  for (const [kind, [work, listed]] of Object.entries(UNFINISHED)) {
+    test(
+      `a success lists ${kind} of a detached fork`,
+      Effect.gen(function*() {
+        yield* Effect.andThen(startFlow(inOrder(undoable([], "pay"), detach(work))), result)
+        const items = yield* leftToSettle
+        assert.lengthOf(items, 1)
+        assert.match(items[0]!, listed)
+      })
+    )
+  }
+
+  test(
+    "a success leaves the child of a detached fork running, and lists neither that child nor a wait for a signal",
+    Effect.gen(function*() {
+      const log: Log = []
+      const body = inOrder(detach(child()), detach(awaitGate), upon(log, "pack"))
+      yield* Effect.andThen(
+        startFamily(body, inOrder(step(log, "pack"), Effect.delay(step(log, "ship"), SLOW))),
+        result
+      )
+      assert.deepStrictEqual([yield* child(), yield* leftToSettle], ["ship", []])
+    })
+  )
+})
