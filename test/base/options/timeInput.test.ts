@@ -165,6 +165,7 @@ it.effect("every kind of option refuses a duration with months, and says what to
         () => Effect.succeed(Jobs.make("payouts", { data: Schema.Int, retention: { dead: month } })),
         () => Effect.succeed(Jobs.make("payouts", { data: Schema.Int, rateLimit: { limit: 1, window: month } })),
         () => Effect.scoped(Layer.build(DgenWorkflow.layer({ retention: month }))),
+        () => Admin.audit.setRetention(month),
         () => Effect.fail(new Jobs.RetryAfter({ delay: month })),
         () => Stream.runDrain(DgenProxy.follow(Stream.empty, { idleTimeout: month }))
       ]

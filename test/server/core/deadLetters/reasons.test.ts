@@ -5,7 +5,6 @@ import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { sanitizeCause } from "../../../../src/internal/adapters/proxy/server/sanitizeErrors.ts"
-import { reasonOf } from "../../../../src/internal/queue/deadLetterCause.ts"
 import { captureLogs } from "../../support.ts"
 
 const IMPURE = `effect-dgen/DgenServer/ImpureHandler: Till ["a"]: the handler of "Pay" waited for something outside ` +
@@ -73,7 +72,7 @@ const Store = Layer.merge(DgenTest.layer(), captureLogs().layer)
 const listReasons = (id: string) =>
   Effect.map(
     Tenant.transact(Admin.deadLetters.list("Till", [id])),
-    ({ items }) => items.map(({ cause }) => reasonOf(cause))
+    ({ items }) => items.map(({ reason }) => reason)
   )
 
 it.effect("the caller, the dead-letter handler and Admin tell an impure handler from one that has crashed", () => {

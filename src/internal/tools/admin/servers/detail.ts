@@ -18,6 +18,7 @@ import { mapPage } from "../../../base/encoding/page.ts"
 import { UNKNOWN } from "../../../base/redaction/mask.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
+import { type DeadLetterReason, reasonOf } from "../../../queue/deadLetterCause.ts"
 import * as DeadLetters from "../../../queue/deadLetters.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import { formatId } from "../../../queue/ids.ts"
@@ -97,7 +98,9 @@ export interface MessageRow {
 export interface DeadLetterRow extends MessageRow {
   /** When the message was dead-lettered, or `undefined` if the time is unknown. */
   readonly deadLetteredAt: DateTime.Utc | undefined
-  /** Why the message was dead-lettered. */
+  /** Why the message was dead-lettered. Decide by it, because the text of `cause` can change. */
+  readonly reason: DeadLetterReason
+  /** A description of the failure. */
   readonly cause: string
 }
 
@@ -242,6 +245,7 @@ export const listDeadLetters = Effect.fnUntraced(function*(input: Input.ServerPa
     ...decodeMessage(context, message),
     attempts,
     deadLetteredAt: toOptionalDateTime(millis || undefined),
+    reason: reasonOf(cause),
     cause: sanitizeText(cause)
   }))
 })
