@@ -4,6 +4,7 @@ import { Effect } from "effect"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { readText } from "../../../scripts/portable.mjs"
+import { commandWords } from "../../../src/internal/tools/admin/display/wording.ts"
 import { subcommandsOf } from "./subcommands.ts"
 
 const root = path.join(import.meta.dirname, "../../..")
@@ -15,13 +16,13 @@ const FILES = fs.globSync(["{src,examples,scripts}/**/*.{ts,mjs,md}", "docs/**/*
 
 const findMentions = (file: string) => {
   const text = readText(path.join(root, file))
-  // Every code span in the advice of a problem is a command.
-  const advice = /(Problems|workflowDetail)\.ts$/.test(file) ? text.match(/"[^"\n]*`[^"\n]*"/g) ?? [] : []
-  return [
-    // A backtick after `(` or `=` begins a template literal.
-    ...text.matchAll(/(?:(?<![(=]\s*)`|npx |[Rr]un |\()effect-dgen ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?/g),
-    ...advice.flatMap((sentence) => [...sentence.matchAll(/[ "]`([a-z][a-z-]*)(?: ([a-z][a-z-]*))?[^`]*`/g)])
-  ].map(([, noun, verb]) => ({ file, noun: noun!, verb }))
+  const operations = file.startsWith(path.join("src", "internal", "tools", "admin"))
+    ? Array.from(text.matchAll(/(?<![.\w])(?:command|run|flag)\("(\w+\.\w+)"/g), ([, name]) => commandWords(name!))
+    : []
+  // A backtick after `(` or `=` begins a template literal.
+  const spelled = text.matchAll(/(?:(?<![(=]\s*)`|npx |[Rr]un |\()effect-dgen ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?/g)
+  return [...operations, ...Array.from(spelled, (match) => match.slice(1))]
+    .map(([noun, verb]) => ({ file, noun: noun!, verb: verb as string | undefined }))
 }
 
 it.live("every command that a message, a document or an example names exists", () =>
@@ -29,7 +30,7 @@ it.live("every command that a message, a document or an example names exists", (
     const verbs = new Map<string, ReadonlyArray<string | undefined>>()
     for (const noun of yield* subcommandsOf()) verbs.set(noun, yield* subcommandsOf(noun))
     const mentions = FILES.flatMap(findMentions)
-    assert.isAbove(mentions.length, 40)
+    assert.isAbove(mentions.length, 100)
     const unknown = mentions.filter(({ noun, verb }) =>
       verbs.get(noun)?.length !== 0 && !verbs.get(noun)?.includes(verb)
     )

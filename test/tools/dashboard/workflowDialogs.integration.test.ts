@@ -63,7 +63,7 @@ browserTest(
     yield* Effect.andThen(resume, untilProblem("stock down"))
     yield* browse(async () => {
       await confirmButton(page, "Give up").click()
-      await dialog.getByText(/^The execution has changed meanwhile/).waitFor()
+      await dialog.getByText(/^This dialog refers to an earlier state\. The execution has changed meanwhile/).waitFor()
       await assertNoCommands(page)
     })
     assert.isUndefined((yield* detailOf()).unsettled)
@@ -77,6 +77,28 @@ browserTest(
       await row("reserve").locator("summary").getByText("stock down").waitFor()
       await assertNoCommands(page)
     })
+  })
+)
+
+browserTest(
+  "a remedy names a button only to staff who may press it, and leaves the application's error as it is",
+  Effect.gen(function*() {
+    const error = "run `workflows resume` after 2030-01-31T10:00:00Z"
+    const id = yield* runFlow(inOrder(request([], "charge", { undo: Effect.fail(error) }), soldOut))
+    yield* untilProblem("2030")
+    for (const [readOnly, control] of [[false, "Give up"], [true, "workflows give-up"]] as const) {
+      const { navigate, page } = yield* openPage({ readOnly })
+      yield* navigate(`execution?workflow=Flow&id=${id}`)
+      yield* browse(async () => {
+        const problem = page.locator(".execution-problem")
+        await problem.getByText(`first give it up with ${control}, which`).waitFor()
+        assert.strictEqual(await button(page, "Give up").count(), readOnly ? 0 : 1)
+        assert.deepStrictEqual(await problem.locator("b").allInnerTexts(), readOnly ? [] : ["Give up"])
+        const text = await problem.innerText()
+        assert.include(text, "run workflows resume after 2030-01-31T10:00:00Z")
+        assert.notInclude(text, id)
+      })
+    }
   })
 )
 
@@ -97,7 +119,7 @@ browserTest(
     const { navigate, page } = yield* openPage()
     yield* navigate(`execution?workflow=Flow&id=${id}`)
     yield* browse(async () => {
-      await page.getByText(`press "Resume with force"`).waitFor()
+      await page.getByText("press Resume with force. Otherwise press Give up").waitFor()
       assert.strictEqual(await page.getByText("Next attempt").or(button(page, "Resume")).count(), 0)
       await button(page, "Resume with force").click()
       await page.getByRole("dialog").getByText(`This repeats "charge/compensate"`).waitFor()
@@ -195,7 +217,7 @@ browserTest(
     yield* Effect.andThen(start(2), untilStatus("failed", 2))
     yield* browse(async () => {
       await confirmButton(page, "Retry all").click()
-      await toast(page, "Retried 1 execution of Flow.")
+      await toast(page, "Flow: Retried 1 execution.")
     })
   })
 )

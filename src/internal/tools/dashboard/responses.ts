@@ -11,6 +11,7 @@ import * as Stream from "effect/Stream"
 import * as Struct from "effect/Struct"
 import { hash } from "node:crypto"
 import { STREAM_HEADERS } from "../../adapters/proxy/server/transports.ts"
+import { wordingsOf } from "../admin/display/publish.ts"
 import type { RequestError } from "./api/authorization.ts"
 import type { Asset } from "./assets.ts"
 
@@ -41,10 +42,15 @@ const SECURITY_HEADERS = {
 /** Adds the security headers to a response. */
 const withSecurityHeaders = HttpServerResponse.setHeaders(SECURITY_HEADERS)
 
-/** Writes a time as epoch milliseconds. `value` is the result of the time's `toJSON`, so the time is read from `this`. */
+/**
+ * Writes a time as epoch milliseconds, and adds to an object the wording of its sentences. `value` is the result of a time's
+ * `toJSON`, so the time is read from `this`.
+ */
 function toJsonValue(this: Readonly<Record<string, unknown>>, key: string, value: unknown): unknown {
   const original = this[key]
   if (DateTime.isDateTime(original)) return original.epochMilliseconds
+  const wording = typeof value === "object" && value !== null && wordingsOf(value)
+  if (wording) return { ...value, wording }
   return typeof value === "bigint" ? String(value) : value
 }
 
@@ -80,8 +86,8 @@ export const page = ({ text, type }: Asset, path: string): HttpServerResponse.Ht
   )
 }
 
-export const jsonError = ({ message, status }: RequestError): HttpServerResponse.HttpServerResponse =>
-  json({ message }, status)
+export const jsonError = ({ message, refusal, status }: RequestError): HttpServerResponse.HttpServerResponse =>
+  json({ message, refusal }, status)
 
 const PROGRESS_MILLIS = 500
 

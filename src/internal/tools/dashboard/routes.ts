@@ -177,7 +177,7 @@ export const add = Effect.fnUntraced(
         const result = Effect.andThen(checkOrigin(policy, request, "POST"), authorized(request, mutation))
         return handleErrors(
           Effect.map(result, (reply) => ({ status: 200, ...reply })),
-          ({ message, status }) => ({ status, message })
+          ({ message, refusal, status }) => ({ status, message, refusal })
         )
       }))
     if (session === undefined) return

@@ -167,7 +167,7 @@ export const runMutation = Effect.fnUntraced(function*(
   let progress: Pick<Trail.AuditRecord, "result"> | undefined
   const onProgress = (changed: number, examined?: number) => {
     progress = { result: changed }
-    const text = (mutation.reportProgress ?? mutation.report)(changed, input)
+    const text = String((mutation.reportProgress ?? mutation.report)(changed, input))
     show(examined === undefined ? text : `${text} Examined ${examined.toLocaleString("en")}.`)
   }
   const alone = Effect.suspend(() => mutation.run({ ...input, onProgress })) as Effect.Effect<unknown, Failure, Tenant>

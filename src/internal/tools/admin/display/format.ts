@@ -1,5 +1,6 @@
 /** Formats times, durations and counts, so that the tables and messages of all admin operations show them alike. */
 import * as DateTime from "effect/DateTime"
+import { time as nameTime, type Wording } from "./wording.ts"
 
 export const formatCount = ({ count, isAtLeast }: { readonly count: number; readonly isAtLeast: boolean }): string =>
   `${count.toLocaleString("en")}${isAtLeast ? "+" : ""}`
@@ -7,6 +8,9 @@ export const formatCount = ({ count, isAtLeast }: { readonly count: number; read
 /** Formats a time as ISO 8601, to the second. */
 export const formatTime = (time: DateTime.Utc | undefined): string =>
   time === undefined ? "" : DateTime.formatIso(time).replace(/\.\d+Z$/, "Z")
+
+/** Like `formatTime`, for a time in a sentence. */
+export const sayTime = (at: DateTime.Utc, text = formatTime(at)): Wording => nameTime(at.epochMilliseconds, text)
 
 /** Formats the time elapsed since `time` in its two largest units. */
 export const formatAge = (time: DateTime.Utc | undefined, now: number): string =>

@@ -18,6 +18,7 @@ import { hasEnded } from "../../../jobs/storage/parents.ts"
 import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { formatDuration, plural } from "../display/format.ts"
+import { command, join, say } from "../display/wording.ts"
 import { formatBound, mayLeaveSome } from "./confirmed.ts"
 
 type Noun = "job" | "durable action"
@@ -141,11 +142,11 @@ export const describeSkipped = Effect.fnUntraced(function*(
     later += others.filter(({ row }, at) => failures[at] === undefined && row.endedAt > asOf).length
   }
   const count = (number: number) => `${atLeast(hasReadAll)}${plural(number, noun)}`
-  const command = `${noun === "job" ? "jobs" : "durable-actions"} requeue-all --force`
-  return [
-    skipped && `Skipped ${skipped}. If that work was not done, use \`${command}\`.`,
+  const force = command(noun === "job" ? "jobs.requeueAll" : "durableActions.requeueAll", "--force")
+  return join([
+    skipped && say`Skipped ${skipped}. If that work was not done, use ${force}.`,
     cancelled && `Skipped ${cancelled}. Requeue a cancelled job by itself if it should run.`,
     withDeadParent > 0 && `Skipped ${count(withDeadParent)} whose parent is dead. Requeue or remove the parent first.`,
     later > 0 && state === "dead" && `Left ${count(later)} that died after the confirmation.`
-  ].filter(Boolean).join(" ") || undefined
+  ])
 })

@@ -5,10 +5,11 @@ import { makeIndexVersion } from "../../../server/definition/indexes.ts"
 import { ChangedFunctions } from "../../../server/features/indexes/changedFunctions.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { toTuidRow } from "../display/tupleSyntax.ts"
+import { run, say } from "../display/wording.ts"
 import type { IndexRow } from "../servers/indexes.ts"
-import type { Problem, Subject } from "../shared/problem.ts"
+import type { ProblemDraft, Subject } from "../shared/problem.ts"
 
-type ChangedIndex = Problem<"changedIndex"> & { readonly subject: Subject }
+type ChangedIndex = ProblemDraft<"changedIndex"> & { readonly subject: Subject }
 
 /**
  * Reads the problems of a definition's indexes. A version is left out once a later one has replaced it in all hosts, so
@@ -37,9 +38,8 @@ const readChangedIndex = (tx: Attempt, { definition, name, unique, version }: In
           `The index function returns other keys for ${definition} ${toTuidRow(row[0]).text} than this version ` +
           `has stored, so queries can miss servers${unique ? ", and duplicates can arise" : ""}.`,
         startedAt: DateTime.makeUnsafe(row[1]),
-        remedy:
-          "Raise the version of the index and deploy, so that the hosts build it again. If no code declares the " +
-          "index any more, run `indexes drop`."
+        remedy: say`Raise the version of the index and deploy, so that the hosts build it again. If no code declares
+          the index any more, ${run("indexes.drop")}.`
       }]
   )
 }

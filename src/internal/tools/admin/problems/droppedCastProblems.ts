@@ -5,12 +5,13 @@ import { toDateTime } from "../../../jobs/definition/model.ts"
 import { readDroppedCasts } from "../../../server/storage/idempotency/droppedCasts.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { plural } from "../display/format.ts"
-import type { Problem, Subject } from "../shared/problem.ts"
+import { command, say } from "../display/wording.ts"
+import type { ProblemDraft, Subject } from "../shared/problem.ts"
 
 export const droppedCastProblems = (
   tx: Attempt,
   definition: string
-): Effect.Effect<ReadonlyArray<Problem<"droppedCasts"> & { readonly subject: Subject }>> =>
+): Effect.Effect<ReadonlyArray<ProblemDraft<"droppedCasts"> & { readonly subject: Subject }>> =>
   Effect.map(readDroppedCasts(tx, definition), ({ count, sinceMillis, tags }) =>
     sinceMillis === undefined ? [] : [{
       _tag: "droppedCasts",
@@ -18,8 +19,7 @@ export const droppedCastProblems = (
       description: `Its servers have dropped ${plural(count, "cast")} whose idempotency key was already used for a ` +
         `different message: ${tags.map((tag) => `"${sanitizeText(tag)}"`).join(", ")}.`,
       startedAt: toDateTime(sinceMillis),
-      remedy:
-        "Search the log for \"already used for a different message\", which names each server and key. Make the " +
-        "sender give each message its own key. If a dropped cast was not a retry, send it again with a new key. Then " +
-        "use `servers clear-dropped-casts`."
+      remedy: say`Search the log for "already used for a different message", which names each server and key. Make
+        the sender give each message its own key. If a dropped cast was not a retry, send it again with a new key.
+        Then use ${command("servers.clearDroppedCasts")}.`
     }])

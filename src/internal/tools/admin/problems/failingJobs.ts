@@ -7,6 +7,7 @@ import { FailingJobs } from "../../../jobs/storage/failingJobs.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { toElementRow } from "../display/tupleSyntax.ts"
+import { command, say } from "../display/wording.ts"
 
 /** Returns one problem for the whole type, because an outage makes all its jobs fail in the same way. */
 export const failingJobProblems = (tx: Attempt, jobType: Tuple.Element) =>
@@ -22,8 +23,9 @@ export const failingJobProblems = (tx: Attempt, jobType: Tuple.Element) =>
           subject: { _tag: "JobType", type },
           description: `${jobs} been failing for an hour or more without progress.`,
           startedAt: toDateTime(sinceMillis),
-          remedy: "Fix the cause of the error, and wait for the next attempt or use `jobs requeue`. To give a job " +
-            "up, use `jobs remove`. `jobs list --state pending` shows the error of each job.",
+          remedy: say`Fix the cause of the error, and wait for the next attempt or use ${command("jobs.requeue")}. To
+            give a job up, use ${command("jobs.remove")}. ${command("jobs.list", "--state pending")} shows the error
+            of each job.`,
           error: sanitizeText(error),
           job: { type, id }
         } as const

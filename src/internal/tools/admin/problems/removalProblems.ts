@@ -7,6 +7,7 @@ import { type NextRemoval, REMOVAL_DELAY_MILLIS } from "../../../store/monitorin
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { toElementRow } from "../display/tupleSyntax.ts"
+import { command, run, say } from "../display/wording.ts"
 import type { PageReader } from "../operation/scan.ts"
 import { workflowOf } from "../shared/jobTypeNames.ts"
 import type { Subject } from "../shared/problem.ts"
@@ -24,10 +25,10 @@ const toProblem = (removal: NextRemoval) => ({
     removal.data.replace(/[A-Z]/, (letter) => ` ${letter.toLowerCase()}`)
   } have not been removed.`,
   startedAt: toDateTime(removal.dueMillis),
-  remedy: "Running hosts and workers remove expired data. If `processes list` shows none for this definition, job " +
-    "type or workflow, start one. Otherwise watch the age of this problem. If it grows as fast as the clock, nothing " +
-    "is being removed, so read the logs and run `tenants check`. If it grows more slowly, add processes or reduce " +
-    "the load."
+  remedy: say`Running hosts and workers remove expired data. If ${command("processes.list")} shows none for this
+    definition, job type or workflow, start one. Otherwise watch the age of this problem. If it grows as fast as the
+    clock, nothing is being removed, so read the logs and ${run("tenants.check")}. If it grows more slowly, add
+    processes or reduce the load.`
 })
 
 export const removalReaders = (cutoffMillis: number) =>

@@ -8,6 +8,7 @@ import { isIntact } from "../../../store/table/table.ts"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { toElementRow } from "../display/tupleSyntax.ts"
+import { run, say } from "../display/wording.ts"
 import { MAX_SCHEDULES_PER_PAGE } from "../jobs/jobTypes.ts"
 
 /** A schedule that is less late may only be waiting for a deploy, or for a process that starts at intervals. */
@@ -35,7 +36,7 @@ export const scheduleProblems = Effect.fnUntraced(function*(tx: Attempt, type: T
         subject: { _tag: "Schedule", type: toElementRow(type), name },
         description: "The schedule is overdue, because no process runs it.",
         startedAt: toDateTime(sinceMillis),
-        remedy: "Start a process that provides its layerCron. Run `schedules remove` only if its code is gone."
+        remedy: say`Start a process that provides its layerCron. ${run("schedules.remove")} only if its code is gone.`
       } as const
     ]
   })

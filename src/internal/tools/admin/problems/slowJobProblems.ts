@@ -16,12 +16,13 @@ import type { Address } from "../../../workflows/storage/layout.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { formatDuration } from "../display/format.ts"
 import { toElementRow } from "../display/tupleSyntax.ts"
+import { command, say } from "../display/wording.ts"
 import type { PageReader } from "../operation/scan.ts"
 import { workflowOf } from "../shared/jobTypeNames.ts"
-import type { Problem, Subject } from "../shared/problem.ts"
+import type { ProblemDraft, Subject } from "../shared/problem.ts"
 import { readExecutionRows } from "../workflows/list.ts"
 
-interface SlowProblem extends Problem<"slowJob" | "slowActivity"> {
+interface SlowProblem extends ProblemDraft<"slowJob" | "slowActivity"> {
   readonly subject: Subject
 }
 
@@ -32,8 +33,8 @@ const slowJob = (tx: Attempt, type: Tuple.Element, id: Tuple.Element, since: num
     subject: { _tag: "Job", ...job },
     description: `The job has been running for ${formatDuration(tx.timeMillis - since)} without reporting progress.`,
     startedAt: toDateTime(since),
-    remedy: "If the handler hangs, give it a timeout. To run the job again, restart its process, which " +
-      "`processes list` shows. To give it up, use `jobs remove`.",
+    remedy: say`If the handler hangs, give it a timeout. To run the job again, restart its process, which
+      ${command("processes.list")} shows. To give it up, use ${command("jobs.remove")}.`,
     job
   }
 }
@@ -59,9 +60,9 @@ const slowActivity = Effect.fnUntraced(function*(
     description: `The activity "${sanitizeText(name)}" has been running for ${formatDuration(tx.timeMillis - since)} ` +
       "without reporting progress.",
     startedAt: toDateTime(since),
-    remedy: "If the activity hangs, give it a timeout. To run it again, restart its process, which `processes list` " +
-      "shows. If the activity is meant to take long, let it report progress by committing a transaction that calls " +
-      "DgenWorkflow.checkLeaseTx."
+    remedy: say`If the activity hangs, give it a timeout. To run it again, restart its process, which
+      ${command("processes.list")} shows. If the activity is meant to take long, let it report progress by committing
+      a transaction that calls DgenWorkflow.checkLeaseTx.`
   }
 })
 

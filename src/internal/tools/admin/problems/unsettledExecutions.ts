@@ -1,5 +1,6 @@
 /** The part of `Admin.tenants.problems` that shows the executions which an operator must settle by hand. */
 import * as Effect from "effect/Effect"
+import { run, say } from "../display/wording.ts"
 import type { PageReader } from "../operation/scan.ts"
 import { listUnsettled, type UnsettledRow } from "../workflows/settle.ts"
 
@@ -8,7 +9,8 @@ const toProblem = ({ id, idempotencyKey, listedAt, status, summary, workflow }: 
   subject: { _tag: "Execution" as const, workflow, id, ...idempotencyKey !== undefined && { idempotencyKey } },
   description: `The execution (${status}) may have left something in effect that the engine will not undo.`,
   startedAt: listedAt,
-  remedy: "Run `workflows get`, which says when it is safe to undo that by hand. Afterwards run `workflows settle`.",
+  remedy: say`${run("workflows.get")}, which says when it is safe to undo that by hand. Afterwards
+    ${run("workflows.settle")}.`,
   error: summary
 })
 

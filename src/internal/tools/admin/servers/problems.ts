@@ -29,8 +29,9 @@ import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
 import { plural } from "../display/format.ts"
 import { toElementRow } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
+import { command, join, run, say } from "../display/wording.ts"
 import { type ProcessRef, readRegistry, serverRoles } from "../shared/liveness.ts"
-import type { Problem } from "../shared/problem.ts"
+import type { ProblemDraft } from "../shared/problem.ts"
 
 /**
  * The lock of a server. `tag` and `kind` describe the message that holds it.
@@ -97,7 +98,7 @@ export const readOutbox = Effect.fnUntraced(function*(
 
 /** Reads one dead action of a server. It takes one read per action tag, however many actions there are. */
 export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
-  const readFirst = Effect.fnUntraced(function*(tag: string): Effect.fn.Return<Array<Problem>> {
+  const readFirst = Effect.fnUntraced(function*(tag: string): Effect.fn.Return<Array<ProblemDraft>> {
     const { keys, model } = actionJobScope(tx, name, tag)
     const [entry] = yield* DeadActions.of(keys).range(tx, { within: [tuid], limit: 1, snapshot: true })
     // The entry's key is `[tuid, job id]`.
@@ -106,8 +107,8 @@ export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, t
       _tag: "deadActions",
       description: `The durable action "${sanitizeText(tag)}" is dead after ${plural(row.attempts, "attempt")}.`,
       startedAt: toOptionalDateTime(row.endedAt),
-      remedy: "List the server's actions with `servers durable-actions`. Fix the cause, then use `jobs requeue` to " +
-        "run a dead action again. To give the action up, use `jobs remove`.",
+      remedy: say`List the server's actions with ${command("servers.durableActions")}. Fix the cause, then use
+        ${command("jobs.requeue")} to run a dead action again. To give the action up, use ${command("jobs.remove")}.`,
       error: sanitizeText(row.error),
       job: { type: toElementRow(model.type), id: toElementRow(entry!.key![1]) }
     }]
@@ -129,10 +130,10 @@ export const readIndexProblem = Effect.fnUntraced(function*(tx: Attempt, { name,
     _tag: "unindexed",
     description: `The server has a problem in version ${index.version} of the index "${sanitizeText(index.name)}".`,
     startedAt: undefined,
-    remedy: "Run `indexes problems` to see whether the server's key is a duplicate or cannot be computed. Then " +
-      "change the server's state or the index function.",
+    remedy: say`${run("indexes.problems")} to see whether the server's key is a duplicate or cannot be computed. Then
+      change the server's state or the index function.`,
     error: sanitizeText(found[catalog.indexOf(index)]!.text)
-  } satisfies Problem
+  } satisfies ProblemDraft
 })
 
 /** What is stored about a server, as far as it can show a problem. */
@@ -163,12 +164,13 @@ export interface ServerFacts {
 }
 
 /** Returns a problem of one kind, or a falsy value if the server does not have it. */
-type Rule = (facts: ServerFacts) => Problem | false | undefined
+type Rule = (facts: ServerFacts) => ProblemDraft | false | undefined
 
 const isOld = ({ nowMillis, olderThanMillis }: ServerFacts, time: DateTime.Utc | undefined): boolean =>
   time !== undefined && time.epochMilliseconds <= nowMillis - olderThanMillis
 
-const REPAIR_MESSAGE = "Otherwise skip the message with `messages dead-letter` or `messages remove`."
+const REPAIR_MESSAGE = say`Otherwise skip the message with ${command("messages.deadLetter")} or
+  ${command("messages.remove")}.`
 
 const unloadableState: Rule = ({ loadFailure }) =>
   loadFailure && {
@@ -184,8 +186,10 @@ const crashing: Rule = ({ head, hosted }) =>
     _tag: "crashing",
     description: `The ${head.name} has ${plural(head.item.attempts, "failed attempt")} and blocks the queue.`,
     startedAt: head.sentAt,
-    remedy: `Fix the handler or init, then use \`messages retry\`. ${REPAIR_MESSAGE}` +
-      (hosted ? "" : " If its restart schedule has ended, also start the server again."),
+    remedy: join([
+      say`Fix the handler or init, then use ${command("messages.retry")}. ${REPAIR_MESSAGE}`,
+      !hosted && "If its restart schedule has ended, also start the server again."
+    ]),
     error: head.item.failure && sanitizeText(head.item.failure.stack),
     messageId: head.id
   }
@@ -200,7 +204,7 @@ const blocked: Rule = ({ head }) => {
     _tag: "blocked",
     description: `The ${head.name} is blocked, and holds up the queue. It is retried without using up attempts.`,
     startedAt: head.sentAt,
-    remedy: `Remove the cause that the error names. ${REPAIR_MESSAGE}`,
+    remedy: say`Remove the cause that the error names. ${REPAIR_MESSAGE}`,
     error: sanitizeText(head.item.failure.stack),
     messageId: head.id
   }
@@ -211,15 +215,15 @@ const undecodable: Rule = ({ head }) =>
     _tag: "undecodable",
     description: `No running version of the application can decode the ${head.name}, which blocks the queue.`,
     startedAt: toDateTime(head.item.firstSeenMillis),
-    remedy: `Deploy the version that sent it. ${REPAIR_MESSAGE}`,
+    remedy: say`Deploy the version that sent it. ${REPAIR_MESSAGE}`,
     messageId: head.id
   }
 
 /** Time in which a live consumer breaks an expired lock. */
 const LOCK_EXPIRY_GRACE_MILLIS = 1_000
 
-const UNLOCK = "To break the lock, use `servers unlock`. That requeues the message, so its side effects can happen " +
-  "again. A priority or info message is dropped instead."
+const UNLOCK = say`To break the lock, use ${command("servers.unlock")}. That requeues the message, so its side
+  effects can happen again. A priority or info message is dropped instead.`
 
 const abandonedLock: Rule = ({ lock, nowMillis }) => {
   if (lock === undefined) return undefined
@@ -230,7 +234,7 @@ const abandonedLock: Rule = ({ lock, nowMillis }) => {
     _tag: "abandonedLock",
     description: `The lock of the message "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
     startedAt: isExpired ? lock.expiresAt : lock.acquiredAt,
-    remedy: "Check with `processes list` that a process runs the server. " + UNLOCK
+    remedy: say`Check with ${command("processes.list")} that a process runs the server. ${UNLOCK}`
   }
 }
 
@@ -241,7 +245,7 @@ const longLock: Rule = (facts) =>
       facts.lock.process === undefined ? "" : `, in ${facts.lock.process.name}`
     }.`,
     startedAt: facts.lock.acquiredAt,
-    remedy: "Check the logs of that process, and set or shorten lockTimeout. " + UNLOCK
+    remedy: say`Check the logs of that process, and set or shorten lockTimeout. ${UNLOCK}`
   }
 
 const noHost: Rule = ({ head, hosted, isUnattended, lock }) =>
@@ -249,33 +253,36 @@ const noHost: Rule = ({ head, hosted, isUnattended, lock }) =>
     _tag: "noHost",
     description: "The server has messages, but no live process hosts its definition.",
     startedAt: head?.sentAt ?? lock?.acquiredAt,
-    remedy: "Start a process that provides the definition's layerHost. `processes list` shows what each process runs."
+    remedy: say`Start a process that provides the definition's layerHost. ${command("processes.list")} shows what
+      each process runs.`
   }
 
 const explainBlockingAction = (job: StoredJobRow | undefined) => {
   if (job === undefined) {
     return {
       status: "has a missing or damaged job",
-      remedy: "Run `tenants check` to see whether the job is missing or damaged. If it is missing, a worker skips " +
-        "the action. If it is damaged, skip the action with `jobs remove`."
+      remedy: say`${run("tenants.check")} to see whether the job is missing or damaged. If it is missing, a worker
+        skips the action. If it is damaged, skip the action with ${command("jobs.remove")}.`
     }
   }
   if (job.error !== "") {
     return {
       status: `has failed after ${plural(job.attempts, "attempt")}`,
-      remedy:
-        "Fix the cause, and wait for its next attempt or use `jobs requeue`. To skip the action, use `jobs remove`."
+      remedy: say`Fix the cause, and wait for its next attempt or use ${command("jobs.requeue")}. To skip the action,
+        use ${command("jobs.remove")}.`
     }
   }
   if (job.state === "running") {
     return {
       status: "has not ended",
-      remedy: "Find its process with `processes list`. To interrupt and skip the action, use `jobs remove`."
+      remedy: say`Find its process with ${command("processes.list")}. To interrupt and skip the action, use
+        ${command("jobs.remove")}.`
     }
   }
   return {
     status: "has not started",
-    remedy: "Check with `processes list` that a process runs it, and with `jobs types` that its type is not paused."
+    remedy: say`Check with ${command("processes.list")} that a process runs it, and with ${command("jobs.types")}
+      that its type is not paused.`
   }
 }
 
@@ -304,8 +311,8 @@ const oldMessage: Rule = (facts) =>
     startedAt: facts.head.sentAt,
     remedy: facts.isUnattended
       ? "No live process runs the server. Start one."
-      : "If the server has no other problem, it is too slow or no process has started it. Watch it with " +
-        "`servers queue`: if the first message changes, the server is running but slow.",
+      : say`If the server has no other problem, it is too slow or no process has started it. Watch it with
+        ${command("servers.queue")}: if the first message changes, the server is running but slow.`,
     messageId: facts.head.id
   }
 
@@ -314,8 +321,9 @@ const lateTimers: Rule = (facts) =>
     _tag: "lateTimers",
     description: "A timer is overdue.",
     startedAt: facts.timerDueAt,
-    remedy: "If the server has no other problem, it is busy or no process runs it. Check with `processes list` that " +
-      "a process runs the server. If the timer is no longer needed, use `servers cancel-timer`."
+    remedy: say`If the server has no other problem, it is busy or no process runs it. Check with
+      ${command("processes.list")} that a process runs the server. If the timer is no longer needed, use
+      ${command("servers.cancelTimer")}.`
   }
 
 const deadLetters: Rule = ({ deadLetters: count }) =>
@@ -323,9 +331,8 @@ const deadLetters: Rule = ({ deadLetters: count }) =>
     _tag: "deadLetters",
     description: `The server has ${plural(count, "dead letter")}.`,
     startedAt: undefined,
-    remedy:
-      "Read the causes with `dead-letters list`. After a fix, `dead-letters requeue-all` requeues all but the calls. " +
-      DEAD_CALL_ADVICE
+    remedy: say`Read the causes with ${command("deadLetters.list")}. After a fix,
+      ${command("deadLetters.requeueAll")} requeues all but the calls. ${DEAD_CALL_ADVICE}`
   }
 
 const RULES = [
@@ -342,13 +349,14 @@ const RULES = [
   deadLetters
 ]
 
-export const findProblems = (facts: ServerFacts): ReadonlyArray<Problem> => [
-  ...facts.damage.map((error): Problem => ({
+export const findProblems = (facts: ServerFacts): ReadonlyArray<ProblemDraft> => [
+  ...facts.damage.map((error): ProblemDraft => ({
     _tag: "damaged",
     description: `Stored data is damaged: ${error}.`,
     startedAt: undefined,
-    remedy: "Run `tenants check` to find all damaged data. To get the data back, restore a backup. To go on without " +
-      "it, permanently delete a damaged message with `messages remove`, or the whole server with `servers kill`."
+    remedy: say`${run("tenants.check")} to find all damaged data. To get the data back, restore a backup. To go on
+      without it, permanently delete a damaged message with ${command("messages.remove")}, or the whole server with
+      ${command("servers.kill")}.`
   })),
   ...RULES.flatMap((rule) => rule(facts) || [])
 ]

@@ -16,7 +16,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
-import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
+import type { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
@@ -40,12 +40,14 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, formatDuration } from "../display/format.ts"
 import { printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
+import { flag, run, say } from "../display/wording.ts"
 import { type Count, MAX_COUNT, toCount } from "../operation/counts.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { requireDefinition, suggestNames } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
+import { operationRefused } from "../operation/refusals.ts"
 import { type ProcessRef, readRegistry } from "../shared/liveness.ts"
 
 /** Maximum number of definitions that one page searches for projections. */
@@ -254,14 +256,15 @@ const findProjection = Effect.fnUntraced(function*({ definition, name }: Project
 })
 
 const REFUSALS = {
-  eventsExpired: "was not reset, because retention has deleted events that it has consumed. " +
-    "To rebuild it from the remaining events, pass --force or { force: true }",
-  notFailing: "is not failing at this event, so nothing was skipped. Run `projections get` to see its failing event"
+  eventsExpired: say`was not reset, because retention has deleted events that it has consumed. To rebuild it from the
+    remaining events, pass ${flag("projections.reset", "--force", "{ force: true }")}`,
+  notFailing: say`is not failing at this event, so nothing was skipped. ${run("projections.get")} to see its failing
+    event`
 }
 
 const refused = ({ definition, name }: Projection, reason: keyof typeof REFUSALS): OperationRefused => {
-  const message = `${formatProjection(definition, name)} ${REFUSALS[reason]}`
-  return new OperationRefused({ reason, message, definition, projection: name })
+  const message = say`${formatProjection(definition, name)} ${REFUSALS[reason]}`
+  return operationRefused({ reason, message, definition, projection: name })
 }
 
 /** Resets a projection. It requires `force` if retention has deleted events that the projection has consumed. */

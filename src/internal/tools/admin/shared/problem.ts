@@ -1,5 +1,6 @@
 /** The model of what is wrong in a tenant. The Admin module, the CLI and the dashboard all report these problems. */
 import type * as DateTime from "effect/DateTime"
+import type { Draft } from "../display/publish.ts"
 import type { ElementRow, Tuid } from "../display/tupleSyntax.ts"
 
 /**
@@ -60,6 +61,9 @@ export interface Problem<out Tag extends string = StuckReason> {
   /** The job that has the problem. */
   readonly job?: { readonly type: ElementRow; readonly id: ElementRow } | undefined
 }
+
+/** A problem before `publish`. Its remedy names operations with `command` or `run`, and never spells a command out. */
+export type ProblemDraft<Tag extends string = StuckReason> = Draft<Problem<Tag>, "remedy">
 
 /**
  * An object in a tenant, or the store that contains it: the subject of a problem, or a result of a search.

@@ -42,7 +42,8 @@ export const tenantOperations = {
   pause: Operation.mutation("tenants.pause", {
     description: "Stop all work of the tenant: no handler, timer, job, activity or projection starts",
     run: () => withAttempt((tx) => setPaused(tx, true)),
-    report: () => "Paused the tenant. Work that is already running continues."
+    report: () => "Paused the tenant.",
+    details: () => "Work that is already running continues."
   }),
   resume: Operation.mutation("tenants.resume", {
     description: "Resume a paused tenant",

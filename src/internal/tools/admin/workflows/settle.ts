@@ -6,7 +6,6 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
 import type { Transaction } from "../../../../Transaction.ts"
-import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
@@ -18,9 +17,12 @@ import * as Layout from "../../../workflows/storage/layout.ts"
 import { writeState } from "../../../workflows/storage/stateMachine.ts"
 import * as Records from "../../../workflows/storage/unsettled.ts"
 import { plural } from "../display/format.ts"
+import { wordingOf } from "../display/publish.ts"
+import { command, flag, say } from "../display/wording.ts"
 import type { NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type { WithProgress } from "../operation/operation.ts"
+import { operationRefused } from "../operation/refusals.ts"
 import { runTransaction, streamRows } from "../operation/scan.ts"
 import { mayShowKeys, requireWorkflow } from "../shared/workflowLookup.ts"
 import * as List from "./list.ts"
@@ -94,10 +96,12 @@ const checkSettle = Effect.fnUntraced(
     const unsettled = yield* readUnsettled(tx, address, state, undefined, Math.min(listedBefore, tx.timeMillis))
     if (unsettled === undefined || unsettled.settledAt !== undefined) return false
     if (unsettled.isReady || force) return true
-    const message =
-      `${Layout.formatAddress(address)} cannot be settled yet: ${unsettled.progress}. Follow the advice ` +
-      "of `workflows get`. If the rest can neither charge, refund nor ship, use --force. Nothing was changed"
-    return yield* new OperationRefused({ reason: "unfinished", message, ...address, status: state.status })
+    const message = say`${List.sayAddress(address)} cannot be settled yet: ${
+      wordingOf(unsettled, "progress")
+    }. Follow the
+      advice of ${command("workflows.get")}. If the rest can neither charge, refund nor ship, use
+      ${flag("workflows.settle", "--force")}. Nothing was changed`
+    return yield* operationRefused({ reason: "unfinished", message, ...address, status: state.status })
   }
 )
 

@@ -16,6 +16,7 @@ import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import { localOperator, runMutation } from "../../admin/audit/auditedMutation.ts"
 import { plural } from "../../admin/display/format.ts"
 import { formatJson } from "../../admin/display/tupleSyntax.ts"
+import { commandWords, toKebabCase } from "../../admin/display/wording.ts"
 import * as Input from "../../admin/operation/input.ts"
 import * as Operation from "../../admin/operation/operation.ts"
 import { collect, runTransaction, type ScanPage } from "../../admin/operation/scan.ts"
@@ -67,11 +68,6 @@ export const detailView = <I, A>(
       Operation.execute(query, input),
       (result) => json ? writeJson(result) : Effect.flatMap(Clock.currentTimeMillis, (now) => print(result, now))
     ))
-
-const toKebabCase = (name: string): string => name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
-
-/** Returns the noun and the verb of an operation's command. */
-export const commandWords = (name: string) => toKebabCase(name).split(".") as [noun: string, verb: string]
 
 const toParameter = (name: string, field: Input.Field<unknown>, isArgument: boolean) => {
   const { description, syntax } = field
@@ -145,7 +141,7 @@ const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, given
 export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mutation, given: any, flags: Flags) {
   const input = (mutation.confirm ?? mutation.warn) === undefined ? given : yield* askFirst(mutation, given, flags)
   const result = yield* withProgress((bar) => runMutation(mutation, input, localOperator("cli"), bar.show))
-  const message = yield* Operation.reportOf(mutation, result, input)
+  const { message } = yield* Operation.reportOf(mutation, result, input)
   yield* flags.json ? writeJson({ result: result ?? null, message }) : writeLine(message)
 })
 

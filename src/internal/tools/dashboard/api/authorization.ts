@@ -15,6 +15,7 @@ import { isCrossOrigin, requestHost } from "../../../adapters/proxy/server/origi
 import { runInChildFiber, suspendUserEffect } from "../../../base/telemetry/defects.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
 import type { Operator } from "../../admin/audit/auditedMutation.ts"
+import { Wording } from "../../admin/display/wording.ts"
 import type { Operation } from "./types.ts"
 
 /**
@@ -59,7 +60,16 @@ export interface AccessPolicy {
 export class RequestError
   extends Schema.TaggedError<RequestError>("effect-dgen/Dashboard/RequestError")("RequestError", {
     status: Schema.Int,
-    message: Schema.String
+    message: Schema.String,
+    /** What the page needs to know of a failure of `Admin`, so that it never has to read the message. */
+    refusal: Schema.optionalKey(Schema.Struct({
+      /** The option that was refused. */
+      option: Schema.optionalKey(Schema.String),
+      /** Whether the stored row of the object is damaged. */
+      isDamaged: Schema.Boolean,
+      /** The message as data. */
+      parts: Schema.optional(Schema.instanceOf(Wording))
+    }))
   })
 {}
 

@@ -6,8 +6,22 @@ import * as Effect from "effect/Effect"
 import { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
+import { wordingsOf } from "../../admin/display/publish.ts"
+import { InvalidOption } from "../../admin/operation/errors.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
+import { TargetDamaged } from "../../admin/operation/refusals.ts"
 import { RequestError } from "./authorization.ts"
+
+export const toRequestError = (status: number, failure: Failure): RequestError =>
+  new RequestError({
+    status,
+    message: failure.message,
+    refusal: {
+      ...failure instanceof InvalidOption && { option: failure.option },
+      isDamaged: failure instanceof TargetDamaged,
+      parts: wordingsOf(failure)?.["message"]
+    }
+  })
 
 /**
  * Maps failures to errors that are safe to send. A backend error can contain host and user names, so its details are
@@ -19,11 +33,11 @@ export const sanitizeErrors = <A, R>(
   Effect.catch(effect, (failure) => {
     if (failure instanceof RequestError) return Effect.fail(failure)
     if (failure._tag.endsWith("NotFound")) {
-      return Effect.fail(new RequestError({ status: 404, message: failure.message }))
+      return Effect.fail(toRequestError(404, failure))
     }
     if (!isInstanceOf(failure, BackendError)) {
       const status = failure._tag.startsWith("Invalid") ? 400 : 409
-      return Effect.fail(new RequestError({ status, message: failure.message }))
+      return Effect.fail(toRequestError(status, failure))
     }
     const message = `The store operation failed (${failure.reason._tag}). See the dashboard server's log for details.`
     return Effect.andThen(

@@ -2,7 +2,8 @@
 // stay current. Mutations carry a custom header that an HTML form cannot send, which prevents CSRF.
 import { useEffect, useState } from "preact/hooks"
 import type { MutationReply } from "../api/operations.ts"
-import type { About, Responses } from "../api/types.ts"
+import type { About, ErrorBody, Json, Responses } from "../api/types.ts"
+import type { Words } from "./adminText.tsx"
 import { credentials } from "./session.ts"
 
 /** How long the server may be silent, in milliseconds. It keeps sending the progress of a slow mutation. */
@@ -20,12 +21,16 @@ const DELAY_FACTOR = 50
 /** A failed request. `status` is 0 if there was no response. */
 export class RequestFailed extends Error {
   readonly status: number
-  /** Whether the dashboard has sent this error. Otherwise it may have run the request. */
-  readonly isAnswer: boolean
-  constructor(status: number, message: string, isAnswer = false) {
+  /** The error that the dashboard has sent. If there is none, it may have run the request. */
+  readonly answer: ErrorBody | undefined
+  constructor(status: number, message: string, answer?: ErrorBody) {
     super(message)
     this.status = status
-    this.isAnswer = isAnswer
+    this.answer = answer
+  }
+  /** The message, for `AdminText`. */
+  get words(): Words {
+    return this.answer?.refusal?.parts ?? this.message
   }
 }
 
@@ -80,7 +85,7 @@ const request = async <A>(...parameters: Parameters<typeof fetchText>): Promise<
   // A slow mutation has begun its response before it knew the status.
   const status = body?.progress === undefined ? response.status : body.status!
   if (status === 200) return body as A
-  if (typeof body?.message === "string") throw new RequestFailed(status, body.message, true)
+  if (typeof body?.message === "string") throw new RequestFailed(status, body.message, body as ErrorBody)
   throw new RequestFailed(status, `The server responded with status ${status}.`)
 }
 
@@ -112,7 +117,7 @@ const post = (body: object) => ({
 /** Sends a mutation, and passes the progress of a slow one to `show`. `responses.ts` of the server has the format. */
 export const mutate = (body: object, show?: (progress: string) => void, signal: AbortSignal | null = null) => {
   const init = { ...post(body), signal }
-  return request<MutationReply>("mutate", init, MUTATION_TIMEOUT_MILLIS, (line) => {
+  return request<Json<MutationReply>>("mutate", init, MUTATION_TIMEOUT_MILLIS, (line) => {
     if (line.startsWith(",\"")) show?.(JSON.parse(line.slice(1)))
   })
 }

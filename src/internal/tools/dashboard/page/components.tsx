@@ -261,7 +261,7 @@ export const Loading = (props: { readonly failed: RequestFailed | undefined }) =
   props.failed === undefined
     ? <p class="empty" role="status">Loading …</p>
     : <p class="problem" role="alert">
-      <AdminText text={props.failed.message} />
+      <AdminText text={props.failed.words} />
     </p>
 
 /** The error that a view shows while it still displays earlier data. */

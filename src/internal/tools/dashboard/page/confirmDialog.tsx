@@ -2,9 +2,10 @@
 // is a native modal `<dialog>`, which traps the keyboard focus and cancels on Escape.
 import type { ComponentChildren } from "preact"
 import { useLayoutEffect, useRef, useState } from "preact/hooks"
-import { AdminText } from "./adminText.tsx"
+import { AdminText, withKeysOf, type Words } from "./adminText.tsx"
 import { mutate, refreshQueries, RequestFailed } from "./api.ts"
 import { Button } from "./components.tsx"
+import type { Named } from "./executionName.ts"
 import { keepDetails } from "./notice.tsx"
 import { createSignal } from "./signal.ts"
 
@@ -21,10 +22,14 @@ export interface Confirmation {
    * `undefined`.
    */
   readonly form?: ((set: (fields: object | undefined) => void) => ComponentChildren) | undefined
-  /** Replaces the server's report in the toast, if the page itself shows the result. A function rewords it. */
-  readonly successText?: string | ((report: string) => string) | undefined
-  /** Puts the server's refusal into the words of the form. */
-  readonly explainRefusal?: ((message: string) => string) | undefined
+  /** Replaces the server's report in the toast, if the page itself shows the result. */
+  readonly successText?: string | undefined
+  /** Precedes the server's report, if that does not name its object. */
+  readonly reportPrefix?: string | undefined
+  /** The executions that the server's report or refusal can name. */
+  readonly executions?: ReadonlyArray<Named> | undefined
+  /** What to say instead of the server's refusal of an option, by the option's name. */
+  readonly refusals?: ReadonlyMap<string, string> | undefined
   /** Default: refreshes every query on the page. */
   readonly onSuccess?: (() => void) | undefined
 }
@@ -34,7 +39,7 @@ const openDialog = createSignal<{ readonly confirmation: Confirmation; readonly 
 let lastDialogId = 0
 
 interface ToastState {
-  readonly text: string
+  readonly text: Words
   /** The question of a slow mutation. Its user may have looked away, so its toast stays until it is closed. */
   readonly title?: string | undefined
   readonly phase: "running" | "succeeded" | "failed"
@@ -63,15 +68,10 @@ const showToast = (id: symbol, toast: ToastState): void => {
   if (toast.title === undefined) setTimeout(() => closeToast(id), TOAST_MILLIS)
 }
 
-/** The refusal of `Admin` begins with the option that the page has sent, which the operator has never seen. */
-const withoutGuard = (message: string): string =>
-  message.replace(/^"\w+" is out of date, because /, "This dialog is out of date, because ")
-
-const describeFailure = (cause: unknown, { explainRefusal }: Confirmation): string => {
+const describeFailure = (cause: unknown, { executions = [], refusals }: Confirmation): Words => {
   if (!(cause instanceof RequestFailed)) return String(cause)
-  return cause.isAnswer
-    ? explainRefusal?.(cause.message) ?? withoutGuard(cause.message)
-    : `${cause.message} The change may still be made: see the audit trail.`
+  if (cause.answer === undefined) return `${cause.message} The change may still be made: see the audit trail.`
+  return refusals?.get(cause.answer.refusal?.option ?? "") ?? withKeysOf(executions, cause.words)
 }
 
 /** Renders the open dialog, if any. */
@@ -84,7 +84,7 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
   const dialog = useRef<HTMLDialogElement>(null)
   const [fields, setFields] = useState<object | undefined>(confirmation.form === undefined ? {} : undefined)
   const [isBusy, setBusy] = useState(false)
-  const [problem, setProblem] = useState("")
+  const [problem, setProblem] = useState<Words>("")
   useLayoutEffect(() => {
     dialog.current?.showModal()
     // Focus the form's first field, or else the Cancel button.
@@ -113,13 +113,11 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
       showToast(id, { title, text, phase: "running" })
     }
     try {
-      const { message } = await mutate({ ...confirmation.body, ...fields }, showProgress)
+      const { details = "", summary = "" } = await mutate({ ...confirmation.body, ...fields }, showProgress)
       close()
-      const { onSuccess = refreshQueries, successText } = confirmation
-      const text = typeof successText === "string"
-        ? successText
-        : keepDetails(confirmation.title, successText?.(message) ?? message)
-      showToast(id, { title, text, phase: "succeeded" })
+      const { executions = [], onSuccess = refreshQueries, reportPrefix = "", successText } = confirmation
+      if (successText === undefined) keepDetails(confirmation.title, withKeysOf(executions, details))
+      showToast(id, { title, text: successText ?? [reportPrefix, summary].flat(), phase: "succeeded" })
       // `onSuccess` can navigate, and must not take the user from a page that they have opened meanwhile.
       if (location.href === href) onSuccess()
       else refreshQueries()

@@ -4,6 +4,7 @@ import { formatLiveness } from "../../admin/display/status.ts"
 import type { ProcessRef } from "../../admin/shared/liveness.ts"
 import type { Subject } from "../../admin/shared/problem.ts"
 import { Badge } from "./components.tsx"
+import { executionName } from "./executionName.ts"
 import { routeUrl } from "./route.ts"
 
 export const ServerLink = (props: { readonly definition: string; readonly tuid: string }) => (
@@ -28,16 +29,6 @@ export const isLibraryType = (type: string): boolean =>
 
 /** The executions of a workflow run as jobs of the type `[WORKFLOW_FAMILY, name]`. */
 export const WORKFLOW_FAMILY = "effect-dgen/workflow"
-
-const MAX_NAME_LENGTH = 80
-
-/** Names an execution by its idempotency key, or by its id if the key is empty or hidden. */
-export const executionName = (
-  execution: { readonly id: string; readonly idempotencyKey?: string | undefined }
-): string => {
-  const name = execution.idempotencyKey || execution.id
-  return name.length > MAX_NAME_LENGTH ? `${name.slice(0, MAX_NAME_LENGTH)}…` : name
-}
 
 /** A job's type and id, in the syntax of `Admin.parseElement`. */
 export type JobRef = Readonly<Record<"type" | "id", string>>

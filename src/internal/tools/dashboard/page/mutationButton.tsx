@@ -3,7 +3,7 @@
 import type { ComponentChildren } from "preact"
 import type { MutationBody, MutationFields, OnlyFieldsOf, Operation } from "../api/types.ts"
 import { Button } from "./components.tsx"
-import { confirmMutation } from "./confirmDialog.tsx"
+import { type Confirmation, confirmMutation } from "./confirmDialog.tsx"
 import { useIsAllowed } from "./permissions.ts"
 
 /** Passes the fields of a form to its dialog, which cannot be confirmed while they are `undefined`. */
@@ -11,23 +11,25 @@ export type SetFields<Name extends Operation> = <Given extends MutationFields<Na
   fields: OnlyFieldsOf<Name, Given> | undefined
 ) => void
 
+/** What the dialog does with the response. */
+type Outcome = Pick<Confirmation, "executions" | "onSuccess" | "refusals" | "reportPrefix" | "successText">
+
 /** Opens a confirmation dialog. `children` says what the mutation will do. */
-export const MutationButton = <const Body extends MutationBody>(props: {
-  /** The verb on the button and on the dialog's confirm button. */
-  readonly verb: string
-  /** The object of the verb, for screen readers, if the page has several such buttons. */
-  readonly object?: string | undefined
-  readonly question: string
-  readonly body: OnlyFieldsOf<Body["operation"], Body>
-  readonly form?: ((set: SetFields<Body["operation"]>) => ComponentChildren) | undefined
-  readonly onSuccess?: (() => void) | undefined
-  readonly successText?: string | ((report: string) => string)
-  readonly explainRefusal?: (message: string) => string
-  readonly tone?: "plain" | "primary" | "danger"
-  readonly large?: boolean
-  readonly children: ComponentChildren
-}) => {
-  const { body, children, explainRefusal, form, object, onSuccess, question, successText, tone = "plain", verb } = props
+export const MutationButton = <const Body extends MutationBody>(
+  props: Outcome & {
+    /** The verb on the button and on the dialog's confirm button. */
+    readonly verb: string
+    /** The object of the verb, for screen readers, if the page has several such buttons. */
+    readonly object?: string | undefined
+    readonly question: string
+    readonly body: OnlyFieldsOf<Body["operation"], Body>
+    readonly form?: ((set: SetFields<Body["operation"]>) => ComponentChildren) | undefined
+    readonly tone?: "plain" | "primary" | "danger"
+    readonly large?: boolean
+    readonly children: ComponentChildren
+  }
+) => {
+  const { body, children, form, large, object, question, tone = "plain", verb, ...outcome } = props
   const onPress = () =>
     confirmMutation({
       title: question,
@@ -36,14 +38,12 @@ export const MutationButton = <const Body extends MutationBody>(props: {
       danger: tone === "danger",
       body,
       form,
-      explainRefusal,
-      onSuccess,
-      successText
+      ...outcome
     })
   const isAllowed = useIsAllowed()
   return isAllowed(body.operation)
     ? (
-      <Button small={props.large !== true} tone={tone} label={object && `${verb} ${object}`} onPress={onPress}>
+      <Button small={large !== true} tone={tone} label={object && `${verb} ${object}`} onPress={onPress}>
         {verb} …
       </Button>
     )

@@ -1,8 +1,7 @@
 // The parts of a problem that the overview, the server list and a server's page all show.
-import type { Operation } from "../api/types.ts"
-import { AdminText } from "./adminText.tsx"
+import { AdminText, wordsOf } from "./adminText.tsx"
 import { Badge, StoredText } from "./components.tsx"
-import { useIsAllowed } from "./permissions.ts"
+import { button, type Controls } from "./controls.ts"
 
 /** The problems in which something is slow or waiting, and nothing has failed. */
 const WARNINGS = new Set([
@@ -28,39 +27,18 @@ export const ProblemBadge = ({ tag }: { readonly tag: string }) => (
   <Badge tone={toneOf(tag)}>{tag.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)}</Badge>
 )
 
-/** The buttons and pages that replace the CLI commands in a remedy. A button has the operation that it needs. */
-const CONTROLS = new Map<string, readonly [label: string, operation?: Operation]>([
-  ["messages retry", ["Retry now", "messages.retry"]],
-  ["messages dead-letter", ["Dead-letter", "messages.deadLetter"]],
-  ["messages remove", ["Remove", "messages.remove"]],
-  ["jobs requeue", ["Requeue", "jobs.requeue"]],
-  ["jobs remove", ["Remove", "jobs.remove"]],
-  ["servers clear-dropped-casts", ["Clear", "servers.clearDroppedCasts"]],
-  ["servers unlock", ["Unlock", "servers.unlock"]],
-  ["servers kill", ["Kill and delete", "servers.kill"]],
-  ["servers cancel-timer", ["Cancel timer", "servers.cancelTimer"]],
-  ["servers queue", ["Queue"]],
-  ["servers durable-actions", ["Durable actions"]],
-  ["jobs keys", ["Keys and limits"]],
-  ["workflows keys", ["Keys and limits"]],
-  ["processes list", ["Processes"]]
-])
+/** An action that blocks others is pending, and the button of a pending job has another name. */
+const OF_BLOCKED_ACTION: Controls = { "jobs.requeue": button("Run now") }
 
-/** Says what to do. The words in backticks are CLI commands, and are replaced by the page's controls if it has them. */
-export const Remedy = ({ tag, text }: { readonly tag?: string; readonly text: string }) => {
-  const isAllowed = useIsAllowed()
-  const toControl = (command: string) => {
-    const [label, operation] = CONTROLS.get(command) ?? []
-    if (label === undefined || (operation !== undefined && !isAllowed(operation))) return undefined
-    // An action that blocks others is pending, and the button of a pending job has another name.
-    return <b>{tag === "blockedActions" && command === "jobs requeue" ? "Run now" : label}</b>
-  }
-  return (
-    <p class="muted remedy">
-      <AdminText text={text} toControl={toControl} />
-    </p>
-  )
-}
+/** Says what to do, with the names of the page's controls. */
+export const Remedy = ({ problem }: { readonly problem: { readonly _tag?: string; readonly remedy: string } }) => (
+  <p class="muted remedy">
+    <AdminText
+      text={wordsOf(problem, "remedy")}
+      controls={problem._tag === "blockedActions" ? OF_BLOCKED_ACTION : undefined}
+    />
+  </p>
+)
 
 const firstLine = (text: string): string => text.trimStart().split("\n", 1)[0]!
 

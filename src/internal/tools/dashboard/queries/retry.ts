@@ -5,12 +5,13 @@
 import * as Effect from "effect/Effect"
 import { transact } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
+import { publish, wordingOf } from "../../admin/display/publish.ts"
 import * as Input from "../../admin/operation/input.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
 import { type NamedAddress, resolveAndName } from "../../admin/workflows/list.ts"
 import { workflowOperations } from "../../admin/workflows/operations.ts"
-import { listStepNames, retryExecution } from "../../admin/workflows/retry.ts"
-import { formatPlan } from "../../admin/workflows/retryPlan.ts"
+import { draftPlan, listStepNames } from "../../admin/workflows/retry.ts"
+import { sayPlan } from "../../admin/workflows/retryPlan.ts"
 import { badRequest, type Endpoint, query } from "../api/endpoint.ts"
 
 export interface RetryPreview {
@@ -29,25 +30,23 @@ export interface RetrySteps {
 
 const MAX_STEPS = 2_000
 
-type RetryInput = Parameters<typeof retryExecution>[0]
+type RetryInput = Parameters<typeof draftPlan>[0]
 
 const preview = (input: RetryInput): Effect.Effect<RetryPreview, Failure, Transaction> =>
-  retryExecution({ ...input, dryRun: true }).pipe(
+  draftPlan(input).pipe(
     Effect.flatMap(Effect.fnUntraced(function*(plan) {
       const isAllowed = plan.needsAccept.length === 0 && (input.force || plan.needsForce.length === 0)
-      return {
-        text: formatPlan(plan),
+      return publish({
+        text: sayPlan(plan),
         verdict: isAllowed ? "allowed" : "refused",
         failedChild: plan.failedChild && (yield* resolveAndName(plan.failedChild))
-      } as const
+      })
     })),
-    Effect.catchTag("OperationRefused", ({ message, reason }) =>
-      Effect.succeed(
-        {
-          text: message,
-          verdict: reason === "status" || reason === "compensated" ? "impossible" : "refused"
-        } as const
-      ))
+    Effect.catchTag("OperationRefused", (error) =>
+      Effect.succeed(publish({
+        text: wordingOf(error, "message"),
+        verdict: error.reason === "status" || error.reason === "compensated" ? "impossible" : "refused"
+      })))
   )
 
 const withRetryInput = (path: string, read: (input: RetryInput) => Effect.Effect<object, Failure, Transaction>) =>

@@ -1,7 +1,7 @@
 // The dashboard's page of one job or durable action. An operator reads its last error and its data, and can cancel,
 // requeue or remove it.
 import type { Responses } from "../../api/types.ts"
-import { AdminText } from "../adminText.tsx"
+import { AdminText, wordsOf } from "../adminText.tsx"
 import { useOperation } from "../api.ts"
 import {
   Alert,
@@ -118,7 +118,7 @@ const Summary = (
       {job.isCancelled && job.state === "dead" && <Fact name="Reason" wide>{job.error}</Fact>}
       {job.waitsFor && (
         <Fact name="Waits for" wide>
-          <AdminText text={job.waitsFor.message} />
+          <AdminText text={wordsOf(job.waitsFor, "message")} />
         </Fact>
       )}
       {action && (

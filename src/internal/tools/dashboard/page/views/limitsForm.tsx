@@ -25,10 +25,7 @@ const FIELDS = [
 ] as const satisfies ReadonlyArray<Record<string, string> & { readonly name: keyof MutationFields<"jobs.setLimits"> }>
 
 /** `Admin` begins its refusal with the name of an option, which the form does not show. */
-export const explainRefusal = (message: string): string => {
-  const field = FIELDS.find(({ name }) => message.startsWith(`"${name}" `))
-  return field === undefined ? message : `"${field.title}" ${field.rule}.`
-}
+export const REFUSALS = new Map(FIELDS.map(({ name, rule, title }) => [name, `"${title}" ${rule}.`]))
 
 const WINDOW_UNITS = [["day", 86_400_000], ["hour", 3_600_000], ["minute", 60_000], ["second", 1_000]] as const
 

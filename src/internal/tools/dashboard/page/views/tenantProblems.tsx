@@ -81,7 +81,7 @@ const Group = ({ group, now }: { readonly group: ReadonlyArray<Problems>; readon
 }
 
 const Row = ({ now, problems }: { readonly problems: Problems; readonly now: number }) => {
-  const { description, error, remedy, startedAt, subject } = problems[0]!
+  const { description, error, startedAt, subject } = problems[0]!
   const failing = problems.find(({ _tag }) => _tag === "failingJobs")
   const dropped = problems.find(({ _tag }) => _tag === "droppedCasts")
   return (
@@ -94,7 +94,7 @@ const Row = ({ now, problems }: { readonly problems: Problems; readonly now: num
         </span>
         {failing?.job && [" ", <a key="job" href={jobUrl(toJobRef(failing.job))}>Show the failing job</a>]}
         {/* The store has no page that could say what to do. */}
-        {subject._tag === "Store" ? <Remedy text={remedy} /> : null}
+        {subject._tag === "Store" ? <Remedy problem={problems[0]!} /> : null}
         {dropped && subject._tag === "Definition" && (
           <DroppedCasts definition={subject.definition} problem={dropped} isDescribed={dropped === problems[0]} />
         )}
@@ -117,7 +117,7 @@ const DroppedCasts = ({ definition, isDescribed, problem }: {
         <AdminText text={problem.description} />
       </p>
     )}
-    <Remedy text={problem.remedy} />
+    <Remedy problem={problem} />
     <MutationButton
       verb="Clear"
       object={`the dropped casts of ${definition}`}

@@ -1,8 +1,8 @@
 // The buttons of an execution's page. Each appears only in a state that allows it, and its dialog says what it does to that state.
 import type { RetryPreview } from "../../../queries/retry.ts"
+import { type Named, titleOf } from "../../executionName.ts"
 import { MutationButton } from "../../mutationButton.tsx"
 import { navigate } from "../../route.ts"
-import { type Named, titleOf } from "./pageWords.ts"
 import { RetryButton } from "./retry.tsx"
 import { changing, type ExecutionPage, isFinished } from "./shared.ts"
 

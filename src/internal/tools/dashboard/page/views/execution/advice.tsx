@@ -1,19 +1,27 @@
 // What an execution's page says at its top: why the execution makes no progress, and why it cannot be retried. A remedy that
 // changes something else than the execution, such as a dead job, has its button here.
 import type { RetryPreview } from "../../../queries/retry.ts"
-import { AdminText } from "../../adminText.tsx"
+import { AdminText, namesOperation, withKeysOf, wordsOf } from "../../adminText.tsx"
+import { button, type Controls } from "../../controls.ts"
+import { titleOf } from "../../executionName.ts"
 import { jobUrl } from "../../links.tsx"
 import { MutationButton } from "../../mutationButton.tsx"
 import { routeUrl } from "../../route.ts"
 import { withWarning } from "../../warning.tsx"
 import { PauseButton } from "../workflows.tsx"
-import { inPageWords, titleOf } from "./pageWords.ts"
 import { RetryButton } from "./retry.tsx"
 import type { ExecutionPage } from "./shared.ts"
 
+/** The buttons that change the execution's job or its type. Other buttons of this page have their usual names. */
+const OF_JOB: Controls = {
+  "jobs.remove": button("Remove the job"),
+  "jobs.requeue": button("Requeue the job"),
+  "jobs.resume": button("Resume the workflow")
+}
+
 const RemedyButton = ({ data }: { readonly data: ExecutionPage }) => {
-  const { job, kind, message } = data.problem!
-  if (kind === "paused" && message.includes("`jobs resume`")) {
+  const { job, kind } = data.problem!
+  if (namesOperation(wordsOf(data.problem!, "message"), "jobs.resume")) {
     return <PauseButton verb="Resume the workflow" row={{ name: data.workflow, isPaused: true }} />
   }
   if (job === undefined) return null
@@ -43,7 +51,7 @@ const RemedyButton = ({ data }: { readonly data: ExecutionPage }) => {
 }
 
 const RetryAdvice = ({ data, retry }: { readonly data: ExecutionPage; readonly retry: RetryPreview }) => {
-  const { failedChild: child, text, verdict } = retry
+  const { failedChild: child, verdict } = retry
   if (child !== undefined) {
     return (
       <p class="problem execution-problem">
@@ -61,7 +69,9 @@ const RetryAdvice = ({ data, retry }: { readonly data: ExecutionPage; readonly r
     ? (
       <details class="card no-retry">
         <summary>This execution cannot be retried</summary>
-        <p>{inPageWords(text, [data])}</p>
+        <p>
+          <AdminText text={withKeysOf([data], wordsOf(retry, "text"))} />
+        </p>
       </details>
     )
     : null
@@ -71,7 +81,8 @@ export const Advice = ({ data, retry }: { readonly data: ExecutionPage; readonly
   <>
     {data.problem && (
       <p class="problem execution-problem">
-        <AdminText text={inPageWords(data.problem.message, [data])} /> <RemedyButton data={data} />
+        <AdminText text={withKeysOf([data], wordsOf(data.problem, "message"))} controls={OF_JOB} />{" "}
+        <RemedyButton data={data} />
       </p>
     )}
     {retry && <RetryAdvice data={data} retry={retry} />}

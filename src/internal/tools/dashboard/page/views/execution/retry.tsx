@@ -2,10 +2,10 @@
 // dialog shows a dry run, and cannot be confirmed unless that allows the retry.
 import { useEffect, useState } from "preact/hooks"
 import type { RetryPreview, RetrySteps } from "../../../queries/retry.ts"
-import { AdminText } from "../../adminText.tsx"
+import { AdminText, withKeysOf, type Words, wordsOf } from "../../adminText.tsx"
 import { mutate, queryPath, read, usePolled } from "../../api.ts"
+import { type Named, titleOf } from "../../executionName.ts"
 import { MutationButton } from "../../mutationButton.tsx"
-import { inPageWords, type Named, titleOf } from "./pageWords.ts"
 import { changing, type ExecutionPage } from "./shared.ts"
 
 /** Time after the last keystroke at which the dry run is repeated, in milliseconds. */
@@ -22,7 +22,7 @@ const WHAT_RUNS_AGAIN =
 type Choice = { readonly from: string | undefined; readonly accept: string | undefined; readonly force: boolean }
 
 interface DryRun {
-  readonly text: string
+  readonly text: Words
   /** The fields of the retry that `text` describes. It is `undefined` if that retry would be refused. */
   readonly fields: object | undefined
 }
@@ -142,7 +142,7 @@ const RetryForm = ({ execution, runDry, set }: {
       <p class={isRefused ? "dry-run problem" : "dry-run"} role="status" aria-label="Dry run" tabIndex={0}>
         {dryRun === undefined
           ? `Finding what would be repeated …\n${progress}`
-          : <AdminText text={dryRun.text.replaceAll(/(?<=\.) (?=[A-Z])/g, "\n")} />}
+          : <AdminText text={dryRun.text} />}
       </p>
     </div>
   )
@@ -155,8 +155,9 @@ export const RetryButton = ({ data, small = false, verb }: {
 }) => {
   const runDry: RunDry = async (choice, signal) => {
     const path = queryPath("retryPreview", { workflow: data.workflow, id: data.id, ...choice })
-    const { failedChild, text, verdict } = await read<RetryPreview>(path, signal)
-    return { text: inPageWords(text, [data, failedChild]), fields: verdict === "allowed" ? choice : undefined }
+    const preview = await read<RetryPreview>(path, signal)
+    const text = withKeysOf([data, preview.failedChild], wordsOf(preview, "text"))
+    return { text, fields: preview.verdict === "allowed" ? choice : undefined }
   }
   return (
     <MutationButton
@@ -181,8 +182,8 @@ export const RetryAllButton = ({ listed, selection }: {
   // The retry leaves out the executions that fail after its dry run has begun.
   const runDry: RunDry = async (choice, signal, onProgress) => {
     const fields = { ...choice, ...(await mutate({ ...body, warn: true }, undefined, signal)).pinned }
-    const { message } = await mutate({ ...body, ...fields, dryRun: true }, onProgress, signal)
-    return { text: inPageWords(message, listed), fields }
+    const { details = "", summary = "" } = await mutate({ ...body, ...fields, dryRun: true }, onProgress, signal)
+    return { text: withKeysOf(listed, [summary, "\n", details].flat()), fields }
   }
   return (
     <MutationButton
@@ -190,7 +191,8 @@ export const RetryAllButton = ({ listed, selection }: {
       verb="Retry all"
       question={`Retry the failed executions of ${workflow}?`}
       body={body}
-      successText={(report) => inPageWords(report, listed).replace(".", () => ` of ${workflow}.`)}
+      reportPrefix={`${workflow}: `}
+      executions={listed}
       form={(set) => <RetryForm execution={listed[0]} runDry={runDry} set={set} />}
     >
       {(startedAfter ?? startedBefore) !== undefined && "Only those that started in the selected times are retried. "}

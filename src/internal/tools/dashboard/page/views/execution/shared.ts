@@ -1,8 +1,8 @@
 // What the parts of an execution's page share.
 import type { Operation, Responses } from "../../../api/types.ts"
 import type { Row } from "../../api.ts"
+import { titleOf } from "../../executionName.ts"
 import { storedValue } from "../../format.ts"
-import { inPageWords, titleOf } from "./pageWords.ts"
 
 export type ExecutionPage = Responses["workflows.get"]
 
@@ -35,5 +35,5 @@ export const changing = <const Fields extends { readonly operation: Operation }>
 ) => ({
   body: { workflow: data.workflow, id: data.id, fingerprint: data.fingerprint, ...fields },
   successText: `${done} ${titleOf(data)}.`,
-  explainRefusal: (message: string) => inPageWords(message, [data])
+  executions: [data]
 })

@@ -13,8 +13,8 @@ import {
   StoredText,
   type Tone
 } from "../../components.tsx"
+import { executionName } from "../../executionName.ts"
 import { absoluteTime, duration, preview, relative } from "../../format.ts"
-import { executionName } from "../../links.tsx"
 import { ErrorLine } from "../../problems.tsx"
 import { routeUrl } from "../../route.ts"
 import { type ExecutionPage, type Exit, exitText, isFinished, type Step } from "./shared.ts"

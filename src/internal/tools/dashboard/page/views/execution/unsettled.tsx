@@ -1,11 +1,11 @@
 // What executions have left to settle by hand: the card of one execution, and the list of all.
-import { AdminText } from "../../adminText.tsx"
+import { AdminText, wordsOf } from "../../adminText.tsx"
 import { useOperation } from "../../api.ts"
 import { Badge, Card, Fact, Facts, Pager, RelativeTime, Table } from "../../components.tsx"
-import { executionName, jobUrl } from "../../links.tsx"
+import { executionName, titleOf } from "../../executionName.ts"
+import { jobUrl } from "../../links.tsx"
 import { MutationButton } from "../../mutationButton.tsx"
 import { type Route, routeUrl } from "../../route.ts"
-import { inPageWords, titleOf } from "./pageWords.ts"
 import { changing, type ExecutionPage } from "./shared.ts"
 
 type Unsettled = ExecutionPage["unsettled"] & {}
@@ -44,7 +44,8 @@ export const UnsettledCard = ({ data, data: { isTerminated, now }, unsettled }: 
   readonly data: ExecutionPage
   readonly unsettled: Unsettled
 }) => {
-  const { advice, cutOff, givenUp, isReady, omitted, progress, requests, settledAt, unfinished } = unsettled
+  const { cutOff, givenUp, isReady, omitted, requests, settledAt, unfinished } = unsettled
+  const progress = wordsOf(unsettled, "progress")
   const settle = (
     <MutationButton
       tone={isReady ? "primary" : "danger"}
@@ -55,9 +56,10 @@ export const UnsettledCard = ({ data, data: { isTerminated, now }, unsettled }: 
       {isReady
         ? WARNING
         : (
-          <AdminText
-            text={`It is too early, because ${progress}. Go on only if the rest can neither charge, refund nor ship. ${WARNING}`}
-          />
+          <>
+            It is too early, because{" "}
+            <AdminText text={progress} />. Go on only if the rest can neither charge, refund nor ship. {WARNING}
+          </>
         )}
     </MutationButton>
   )
@@ -85,7 +87,9 @@ export const UnsettledCard = ({ data, data: { isTerminated, now }, unsettled }: 
               <RelativeTime at={settledAt} now={now} />
             </Fact>
           )}
-        <Fact name="What to do" wide>{inPageWords(advice)}</Fact>
+        <Fact name="What to do" wide>
+          <AdminText text={wordsOf(unsettled, "advice")} />
+        </Fact>
       </Facts>
       <Table
         label="Requests that were not undone"
@@ -120,7 +124,7 @@ export const UnsettledExecutions = ({ params }: { readonly params: Route["params
       verb="Settle all"
       question={`Have you settled all listed executions of ${workflow} by hand?`}
       body={{ operation: "workflows.settleAll", workflow, listedBefore: new Date(data.now).toJSON() }}
-      successText={(report) => `${workflow}: ${report}`}
+      reportPrefix={`${workflow}: `}
     >
       {WARNING} It covers all pages of the list, and skips an execution whose work is unfinished.
     </MutationButton>
