@@ -30,8 +30,9 @@ import { firstLine, plural } from "../display/format.ts"
 import { type ElementRow, toElementRow, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type ReadOptions, type Value } from "../display/values.ts"
 import { formatBound, mayLeaveSome, pinJobs } from "../jobs/confirmed.ts"
-import { force, jobState } from "../jobs/operations.ts"
+import { force } from "../jobs/requeue.ts"
 import { describeSkipped, warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
+import { stateFilter } from "../jobs/selection.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
@@ -162,7 +163,7 @@ export const durableActionOperations = {
     arguments: DEFINITION,
     ...actionList,
     description: "List the durable actions of a definition, with their servers and jobs",
-    options: { state: Input.optional(jobState), ...Input.display }
+    options: { state: Input.optional(stateFilter), ...Input.display }
   }),
   requeue: Operation.mutation("durableActions.requeue", {
     ...onOne,
