@@ -200,7 +200,7 @@ browserTest(
       await page.getByRole("button", { name: "Retry all …" }).click()
       await dialog.getByText("Would retry 1 execution.").waitFor()
       await dialog.getByRole("button", { name: "Retry all" }).click()
-      await page.getByText("Retried 1 execution of Invoice.").waitFor()
+      await page.getByText("Invoice: Retried 1 execution.").waitFor()
     })
     yield* untilStatus("Invoice", second!, "succeeded")
   })

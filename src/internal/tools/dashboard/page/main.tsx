@@ -44,7 +44,7 @@ const App = () => {
     params["cursor"]
   ])
   return (
-    <>
+    <AllowedOperations.Provider value={allowed ?? []}>
       <a
         class="skip"
         href="#main"
@@ -60,17 +60,15 @@ const App = () => {
         {data === undefined || allowed === undefined
           ? failed && <Loading failed={failed} />
           : (
-            <AllowedOperations.Provider value={allowed}>
-              <WithPauseBanner tenant={data.tenant.join(" / ")}>
-                <Notice />
-                <view.component route={route} />
-              </WithPauseBanner>
-            </AllowedOperations.Provider>
+            <WithPauseBanner tenant={data.tenant.join(" / ")}>
+              <Notice />
+              <view.component route={route} />
+            </WithPauseBanner>
           )}
       </main>
       <ConfirmDialog />
       <Toasts />
-    </>
+    </AllowedOperations.Provider>
   )
 }
 
