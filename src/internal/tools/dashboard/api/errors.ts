@@ -11,6 +11,10 @@ import { InvalidOption } from "../../admin/operation/errors.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
 import { TargetDamaged } from "../../admin/operation/refusals.ts"
 import { RequestError } from "./authorization.ts"
+import type { Json } from "./types.ts"
+
+/** The body of a response that is an error. */
+export type ErrorBody = Json<Pick<RequestError, "message" | "refusal">>
 
 export const toRequestError = (status: number, failure: Failure): RequestError =>
   new RequestError({

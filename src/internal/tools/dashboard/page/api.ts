@@ -1,8 +1,9 @@
 // The HTTP client of the dashboard's browser application. Queries are polled while the tab is visible, so that views
 // stay current. Mutations carry a custom header that an HTML form cannot send, which prevents CSRF.
 import { useEffect, useState } from "preact/hooks"
+import type { ErrorBody } from "../api/errors.ts"
 import type { MutationReply } from "../api/operations.ts"
-import type { About, ErrorBody, Json, Responses } from "../api/types.ts"
+import type { About, Json, Responses } from "../api/types.ts"
 import type { Words } from "./adminText.tsx"
 import { credentials } from "./session.ts"
 
