@@ -92,12 +92,10 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const BatchApp = Layer.provideMerge(Layer.merge(Batch, Worker), DgenWorkflow.layer())
       $equal((await $run(Effect.exit(Order.execute({ orderId: "a" })), BatchApp))._tag, "Failure")
       $equal(shipped.join(), "pen")`,
-    sendVoucher:
-      `const Failing = Order.toLayer(({ orderId }) => Effect.onError(Effect.die("lost"), () => sendVoucher(orderId)))
-      const SlowWorker = Parcel.toLayer(({ item }) => Effect.delay(Effect.succeed(item), 50))
-      const VoucherApp = Layer.provideMerge(Layer.merge(Failing, SlowWorker), DgenWorkflow.layer())
-      const voucher = Parcel.execute({ orderId: "voucher-a", line: 0, item: "started too late" })
-      $equal(await $run(Effect.andThen(Effect.exit(Order.execute({ orderId: "a" })), voucher), VoucherApp), "voucher")`
+    shipInBackground:
+      `const Quick = Order.toLayer(({ orderId }) => Effect.map(shipInBackground(orderId), ({ _tag }) => _tag))
+      const QuickApp = Layer.provideMerge(Layer.merge(Quick, ParcelWorker), DgenWorkflow.layer())
+      $equal(await $run(Order.execute({ orderId: "a" }), QuickApp), "Some")`
   },
   "docs/how-to/workflow-recipes.md": {
     takeSeat: `const Host = Seats.layerHost(Seats.behaviour({
@@ -109,6 +107,14 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal(await $run(orders, Layer.provideMerge(Layer.merge(Host, Worker), DgenWorkflow.layer())), ["taken", "SoldOut"])`
   },
   "docs/how-to/sagas.md": {
+    hotel: `const lines: Array<string> = []
+      const Output = Layer.succeed(Console.Console, { ...console, log: (line: string) => lines.push(line) })
+      const airline = Activity.make({ name: "ask airline", execute: Effect.sleep(10) })
+      const Trip = PlaceOrder.toLayer(() =>
+        Effect.all([hotel, Effect.andThen(airline, new OutOfStock())], { concurrency: 2, discard: true }))
+      const trip = Effect.flip(PlaceOrder.execute({ orderId: "T", sku: "", card: "" }))
+      await $run(trip, Layer.provideMerge(Layer.provide(Trip, Output), DgenWorkflow.layer()))
+      $equal(lines, ["book hotel", "cancel hotel"])`,
     payWithEither: `const Parent = PlaceOrder.toLayer(({ card }) => Effect.asVoid(payWithEither(card, "spare")))
       await $run(PlaceOrder.execute({ orderId: "D", sku: "", card: "expired" }), Layer.provideMerge(Parent, DgenWorkflow.layer()))
       $equal([...receipts.values()].at(-1), "the spare card")`

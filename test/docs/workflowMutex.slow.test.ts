@@ -66,6 +66,20 @@ test("an interrupted holder releases the mutex after its compensations", functio
   assert.deepStrictEqual(log, ["enter a", "undo a", ...turnsOf("b")])
 })
 
+test("an interrupted holder releases the mutex only when the activity of its child has ended", function*() {
+  const log: Array<string> = []
+  const Deploy = Workflow.make("Deploy", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })
+  const note = (line: string) => Effect.sync(() => void log.push(line))
+  const deploy = (id: string) => Effect.andThen(note(`enter ${id}`), Effect.delay(note(`leave ${id}`), "100 seconds"))
+  const App = Layer.mergeAll(
+    Task.toLayer(({ id }) => Effect.andThen(holdMutex("production"), Deploy.execute({ id }))),
+    Deploy.toLayer(({ id }) => Activity.make({ name: "deploy", execute: deploy(id) })),
+    MutexHost
+  ).pipe(Layer.provideMerge(DgenWorkflow.layer({ maxCachedRuns: 0 })))
+  yield* Effect.provide(Effect.all([enqueue("a", "b"), interrupt("a"), finish]), App)
+  assert.deepStrictEqual(log, turnsOf("a", "b"))
+})
+
 test("an interrupted waiter leaves the queue, and does not release the holder's mutex", function*() {
   const { App, log } = makeApp()
   yield* Effect.provide(Effect.all([enqueue("a", "b", "c"), interrupt("b"), finish]), App)

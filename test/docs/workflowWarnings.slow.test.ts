@@ -1,7 +1,7 @@
 /** Shows that the harm happens of which the pages about workflows warn, so that a warning goes when it is no longer true. */
 import { assert } from "@effect/vitest"
-import { type Duration, Effect, Exit, Layer, Logger, Option, Schema } from "effect"
-import { DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { type Duration, Effect, Exit, Layer, Option, Schema } from "effect"
+import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { scenario } from "./scenario.ts"
 
@@ -15,22 +15,16 @@ const workflow = (name: string) =>
 
 const [Order, Payment] = [workflow("Order"), workflow("Payment")]
 
-/** Runs `body` as an order, beside a worker of `Payment`. Returns the order's exit and the warnings, ten minutes after its end. */
-const runOrder = Effect.fnUntraced(function*(
+/** Runs `body` as an order, beside a worker of `Payment`. Returns the order's exit, ten minutes after its end. */
+const runOrder = (
   body: Effect.Effect<unknown, unknown, any>,
   payment: (id: string) => Effect.Effect<unknown, unknown, any> = () => Effect.void
-) {
-  const warnings: Array<unknown> = []
-  const exit = yield* Effect.exit(Order.execute({ id: "a" })).pipe(
+) =>
+  Effect.exit(Order.execute({ id: "a" })).pipe(
     Effect.tap(Effect.sleep("10 minutes")),
     Effect.provide(Layer.merge(Order.toLayer(() => body), Payment.toLayer(({ id }) => payment(id)))),
-    Effect.provide(DgenWorkflow.layer()),
-    Effect.provide(
-      Logger.layer([Logger.make(({ logLevel, message }) => logLevel === "Info" || warnings.push(message))])
-    )
+    Effect.provide(DgenWorkflow.layer())
   )
-  return { exit, warnings }
-})
 
 /** A bank that needs `duration` to answer a charge. */
 const makeBank = () => {
@@ -45,21 +39,31 @@ const makeBank = () => {
   return { charge, charged }
 }
 
-for (const [place, warningCount] of [["the function", 1], ["children", 0]] as const) {
-  scenario(
-    `two payments that race in ${place} both stay charged, ${warningCount > 0 ? "with" : "without"} a warning`,
-    function*() {
-      const { charge, charged } = makeBank()
-      const pay = (card: string) => charge(card, card === "fast" ? "1 second" : "20 seconds")
-      const start = (id: string): Effect.Effect<unknown, unknown, any> =>
-        place === "children" ? Payment.execute({ id }) : pay(id)
-      const { exit, warnings } = yield* runOrder(Effect.race(start("fast"), start("slow")), pay)
-      assert.isTrue(Exit.isSuccess(exit))
-      assert.sameMembers([...charged], ["fast", "slow"])
-      assert.lengthOf(warnings, warningCount)
-    }
-  )
-}
+const countUnsettled = Effect.map(Tenant.transact(Admin.workflows.unsettled()), ({ items }) => items.length)
+
+scenario("two payments that race in the function both stay charged, and the order is unsettled", function*() {
+  const { charge, charged } = makeBank()
+  const exit = yield* runOrder(Effect.race(charge("fast", "1 second"), charge("slow", "20 seconds")))
+  assert.deepStrictEqual([exit._tag, charged.size, yield* countUnsettled], ["Success", 2, 1])
+})
+
+scenario("a child that loses a race and succeeds all the same stays charged, and its parent is unsettled", function*() {
+  const { charge, charged } = makeBank()
+  // The loser's function has succeeded before the race ends, and only its finalizer still runs.
+  const pay = (card: string) =>
+    card === "fast" ? charge(card, "1 second") : Effect.andThen(
+      Workflow.addFinalizer(() => Activity.make({ name: "clean up", execute: Effect.sleep("20 seconds") })),
+      charge(card)
+    )
+  const exit = yield* runOrder(Effect.race(Payment.execute({ id: "fast" }), Payment.execute({ id: "slow" })), pay)
+  assert.deepStrictEqual([exit._tag, charged.size, yield* countUnsettled], ["Success", 2, 1])
+})
+
+scenario("a child that has succeeded keeps its charge when its parent fails", function*() {
+  const { charge, charged } = makeBank()
+  const exit = yield* runOrder(Effect.andThen(Payment.execute({ id: "card" }), Effect.fail("sold out")), charge)
+  assert.deepStrictEqual([exit._tag, [...charged]], ["Failure", ["card"]])
+})
 
 for (
   const [place, withCleanUp] of Object.entries<
@@ -80,7 +84,7 @@ for (
           name: "clean up",
           execute: isCaught ? Effect.ignoreCause(deleteDraft) : deleteDraft
         })
-        const { exit } = yield* runOrder(Effect.andThen(charge("card"), withCleanUp(cleanUp)))
+        const exit = yield* runOrder(Effect.andThen(charge("card"), withCleanUp(cleanUp)))
         assert.deepStrictEqual([Exit.isSuccess(exit), charged.has("card")], [isCaught, isCaught])
       }
     )
@@ -112,11 +116,11 @@ const countSeats = (count: (free: number) => number) => {
 
 scenario("callTx in an activityTx overtakes a queued cast", function*() {
   yield* Tenant.transact(Seats.castTx("Add", undefined, ADDRESS))
-  assert.deepStrictEqual((yield* runOrder(countSeats((free) => free))).exit, Exit.succeed(0))
+  assert.deepStrictEqual(yield* runOrder(countSeats((free) => free)), Exit.succeed(0))
 })
 
 scenario("a handler that throws in callTx fails the execution, which refunds the order", function*() {
   const { charge, charged } = makeBank()
-  const { exit } = yield* runOrder(Effect.andThen(charge("card"), countSeats(() => assert.fail("a bug"))))
+  const exit = yield* runOrder(Effect.andThen(charge("card"), countSeats(() => assert.fail("a bug"))))
   assert.deepStrictEqual([Exit.hasDies(exit), charged.size], [true, 0])
 })
