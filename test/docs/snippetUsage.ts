@@ -77,10 +77,6 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const Output = Layer.succeed(Console.Console, { ...console, log: (line: string) => lines.push(line) })
       await $run(Effect.flip(Sale.execute({})), Layer.provideMerge(Layer.provide(Seller, Output), DgenWorkflow.layer()))
       $equal(lines, ["refunded 9", "refunded 1"])`,
-    takeSeat:
-      `const Worker = Order.toLayer(() => Effect.match(takeSeat, { onSuccess: () => "taken", onFailure: ({ _tag }) => _tag }))
-      const orders = Effect.forEach(Array.from({ length: 101 }, (_, id) => String(id)), (orderId) => Order.execute({ orderId }))
-      $equal((await $run(orders, Layer.provideMerge(Worker, DgenWorkflow.layer()))).slice(99), ["taken", "SoldOut"])`,
     placeApprovedOrder: `const result = Effect.andThen(placeApprovedOrder, Order.execute({ orderId: "b" }))
       $equal(await $run(result, Layer.provideMerge(OrderWorker, DgenWorkflow.layer())), "shipped b")`
   },
@@ -120,7 +116,20 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal([...receipts.values()].at(-1), "the spare card")`
   },
   "docs/guides/operating-workflows.md": {
-    cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))"
+    cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))",
+    retryOrder: `let $isDown = true
+      const Flaky = Order.toLayer(() => Activity.make({
+        name: "ship",
+        success: Schema.String,
+        error: Schema.Literal("rejected"),
+        execute: Effect.suspend(() => $isDown ? Effect.fail("rejected" as const) : Effect.succeed("shipped"))
+      }))
+      $equal(await $run(Effect.gen(function*() {
+        yield* Effect.flip(Order.execute({ orderId: "r" }))
+        $isDown = false
+        yield* retryOrder("r")
+        return yield* Order.execute({ orderId: "r" })
+      }), Layer.provideMerge(Flaky, DgenWorkflow.layer())), "shipped")`
   },
   "docs/operations/workflow-repairs.md": {
     startAgain: `let $runs = 0
