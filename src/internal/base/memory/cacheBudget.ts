@@ -10,12 +10,14 @@
  * 2. The limit is the smallest `maxCacheBytes` of the open layers, or the default if none has that option.
  * 3. Any cache can cause an eviction from any other, even during a commit. An eviction therefore runs no application
  *    code.
+ * 4. An _unmeasured_ entry can hold far more than its estimate, as a workflow's function does with a document that it has
+ *    parsed. Such entries are also evicted when a garbage collection leaves the heap more than half full.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { LinkedList, type ListNode } from "../collections/linkedList.ts"
-import { memoizeAcrossCopies } from "../platform/acrossCopies.ts"
-import { readOldGenerationBytes } from "./heapLimit.ts"
+import { memoizeAcrossCopies, sharedValue } from "../platform/acrossCopies.ts"
+import { observeLiveShare, readOldGenerationBytes } from "./heapLimit.ts"
 
 /** The highest default limit. It leaves room for the largest state, of 8,000,000 stored bytes in small parts. */
 const MAX_DEFAULT_BYTES = 256_000_000
@@ -31,7 +33,9 @@ export const makeCacheBudget = () => ({
   limitBytes: readDefaultLimit(),
   totalBytes: 0,
   /** From least to most recently used. */
-  entries: new LinkedList<CacheEntry<any>>()
+  entries: new LinkedList<CacheEntry<any>>(),
+  /** The unmeasured ones among them, in the same order. */
+  unmeasured: new Set<CacheEntry<any>>()
 })
 
 export type CacheBudget = ReturnType<typeof makeCacheBudget>
@@ -44,6 +48,18 @@ export const CurrentCacheBudget = Context.Reference("effect-dgen/CurrentCacheBud
 
 const evictExcess = (budget: CacheBudget): void => {
   while (budget.totalBytes > budget.limitBytes) budget.entries.first!.evict()
+}
+
+/**
+ * The shares of the heap in use from which unmeasured entries are evicted, and from which all are. V8 collects again at the
+ * latest when half of the free heap is taken, so a heap that was below the first is below the second at the next look.
+ */
+const [TIGHT_SHARE, FULL_SHARE] = [1 / 2, 3 / 4]
+
+/** Evicts the least recently used of the unmeasured entries: the more, the fuller the heap is. */
+export const giveWay = ({ unmeasured }: CacheBudget, liveShare: number): void => {
+  const count = Math.ceil(unmeasured.size * (liveShare - TIGHT_SHARE) / (FULL_SHARE - TIGHT_SHARE))
+  for (const entry of unmeasured.values().take(Math.max(0, count)).toArray()) entry.evict()
 }
 
 /** Applies a layer's `maxCacheBytes` until the scope closes. */
@@ -88,7 +104,16 @@ export class CacheEntry<A> {
     evictExcess(budget)
   }
 
+  /** Like `use`, for data of which `bytes` may be only a small part. */
+  useUnmeasured(bytes: number): void {
+    // A simulated process does not depend on the real heap, so that its seed repeats it.
+    sharedValue("heapObserver", () => observeLiveShare((share) => giveWay(processBudget, share)))
+    this.use(bytes)
+    if (bytes <= this.#budget.limitBytes) this.#budget.unmeasured.add(this)
+  }
+
   remove(): void {
+    this.#budget.unmeasured.delete(this)
     const wasCounted = this.#budget.entries.remove(this.#node)
     if (wasCounted) this.#budget.totalBytes -= this.#bytes
   }
