@@ -8,10 +8,13 @@
  * classes. Strict mode compares those with their earlier contents. Code that has mutated one in place dies with
  * `DgenServer.StateChanged`, because the mutation would be lost.
  *
- * A workflow's execution ends with a defect if its function awaits a promise or a callback outside an activity.
- * It also does if a finalizer uses the store there, if the activities of a loop derive one idempotency key, or if it uses
- * the name of an activity or a sleep twice, as in a loop or with `Effect.retry` around an activity.
- * A replay, `Activity.retry`, and a second use after a timeout or a race has cancelled the first are allowed.
+ * A workflow's execution ends with a defect in these cases:
+ *
+ * - Outside an activity, its function awaits a promise or a callback, or takes an id or random bytes from `crypto` or
+ *   `SecureRandom`, or a finalizer uses the store.
+ * - The rounds of a loop derive one idempotency key, or receive the value of one deferred.
+ * - It uses the name of an activity or a sleep twice, as in a loop or with `Effect.retry` around an activity. A replay,
+ *   `Activity.retry`, and a second use after a timeout or a race has cancelled the first are allowed.
  *
  * Use strict mode only in tests, because it doubles the work. It detects only differences that actually occur: a body
  * that reads external state and gets the same value twice passes.

@@ -90,6 +90,16 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(log, ["inner", "outer", "wrapper"])
   })
 
+  it("a fiber shows that it forks for a race or a timeout, and not for anything else", () => {
+    const isRace = (run: (probe: Effect.Effect<boolean>) => Effect.Effect<boolean, unknown>) =>
+      Effect.runSync(Effect.withFiber((forker) => run(Effect.sync(() => Internals.isStartingRace(forker)))))
+    assert.isTrue(isRace((probe) => Effect.race(probe, Effect.never)))
+    assert.isTrue(isRace((probe) => Effect.raceFirst(Effect.never, probe)))
+    assert.isTrue(isRace(Effect.timeout("1 day")))
+    assert.isFalse(isRace((probe) => Effect.flatMap(Effect.forkChild(probe, { startImmediately: true }), Fiber.join)))
+    assert.isFalse(isRace((probe) => Effect.zipWith(probe, probe, (a, b) => a || b, { concurrent: true })))
+  })
+
   it("a listener sees the failure that skips a continuation, and does not change it", () => {
     const seen: Array<unknown> = []
     const observe = Effect.withFiber((fiber) => {

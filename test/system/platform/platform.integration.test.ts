@@ -1,4 +1,4 @@
-/** The library must not patch JavaScript, Node.js or Effect, not even for a moment. */
+/** The library must not patch JavaScript, Node.js or Effect, not even for a moment, apart from the wrappers of decision 83. */
 import { execFile } from "node:child_process"
 import * as path from "node:path"
 import { promisify } from "node:util"
@@ -26,10 +26,16 @@ const result = {
 }
 const results = [result, result, result]
 
+const CHANGES = [
+  ...["randomBytes", "randomFillSync", "randomInt", "randomUUID", "randomUUIDv7"].map((name) => `crypto: ${name}`),
+  ...["getRandomValues", "randomUUID"].map((name) => `globalThis.Crypto.prototype: ${name}`),
+  "globalThis: Symbol(effect-dgen)"
+]
+
 it(
-  "using the library changes nothing of JavaScript, Node.js or Effect, and adds one symbol to the global object",
+  "the library adds one global symbol, wraps the random functions of crypto, and changes nothing else of the platform",
   async () => {
-    expect(await runApplication("watched")).toEqual({ results, changes: ["globalThis: Symbol(effect-dgen)"] })
+    expect(await runApplication("watched")).toEqual({ results, changes: CHANGES })
   },
   120_000
 )

@@ -25,6 +25,7 @@ import * as Layout from "../storage/layout.ts"
 import { CurrentFinalizer, type Finalizers } from "./finalizers.ts"
 import type { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
+import { DEPLOY_ADVICE, INTERRUPT_WARNING } from "./stops.ts"
 
 /** The part of a run that this guard uses. */
 interface Run {
@@ -50,6 +51,9 @@ const STORE_ADVICE = "A replay would repeat it. Move it into an activity, such a
   `Activity.make({ name: "charge", execute: Effect.orDie(client.call("Charge")) }), ` +
   "or DgenWorkflow.activityTx({ name, execute }) for a transaction. " +
   "Effect.ensuring, Effect.onError and other finalizers can run activities too"
+
+const STORE_REMEDIES = `${DEPLOY_ADVICE}. \`workflows interrupt\` ends it only before its first step, and ` +
+  INTERRUPT_WARNING
 
 /** The other compensations have been recorded without that activity, so a replay with it would not fit the history. */
 const FINALIZER_ADVICE = "Run `workflows give-up` before you deploy that change"
@@ -87,7 +91,7 @@ export class OutsideWork {
       const isInFinalizer = loop.isDropped ? run.mismatch === undefined : run.isFinalizing
       if (!isInFinalizer) {
         // A fiber with a pending interruption skips the effect below, and must stop the run all the same.
-        run.mismatch ??= `the function ${problem}`
+        run.mismatch ??= `the function ${problem}. ${STORE_REMEDIES}`
         // An interrupt must be able to end an execution that has not begun, even in an uninterruptible region.
         return Effect.interruptible(run.reportMismatch(run.mismatch))
       }
