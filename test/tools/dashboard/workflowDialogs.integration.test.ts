@@ -245,3 +245,25 @@ browserTest(
     yield* untilStatus("succeeded", 2)
   })
 )
+
+browserTest(
+  "the page of a parent that waits for an interrupted child leads to that child, where an unsafe interrupt ends the wait",
+  Effect.gen(function*() {
+    const log: Array<string> = []
+    yield* runWorkers(Child.toLayer(() => step(log, "deploy", Effect.never)))
+    const id = yield* runFlow(Child.execute({ n: 1 }))
+    yield* until(Effect.sync(() => log.length), Boolean)
+    yield* Tenant.transact(Admin.workflows.interrupt("Flow", "1"))
+    const { navigate, page } = yield* openPage()
+    yield* navigate(`execution?workflow=Flow&id=${id}`)
+    yield* browse(async () => {
+      await page.getByText(/waits for its interrupted child to end/).waitFor()
+      await assertNoCommands(page)
+      await page.getByRole("link", { name: "Show the child" }).click()
+      await page.getByRole("listitem").filter({ hasText: "deploy" }).waitFor()
+      await button(page, "Interrupt unsafely").click()
+      await confirmButton(page, "Interrupt unsafely").click()
+    })
+    yield* untilStatus("interrupted")
+  })
+)

@@ -62,33 +62,45 @@ export const readAwaitedEnd = (
     }
   )
 
-/** Says what an execution waits for, and how an operator can end that wait. */
-export const describeAwaitedEnd = (
-  { count, id = "", kind, name }: AwaitedEnd,
-  { interrupt }: Layout.State
-): { readonly description: string; readonly remedy: string } => {
+/** A command of the group `workflows` that a remedy names. A log line spells it out, and the dashboard names its button. */
+export interface Command {
+  readonly verb: "get" | "interrupt"
+  readonly flags: string
+}
+
+const GET: Command = { verb: "get", flags: "" }
+const INTERRUPT: Command = { verb: "interrupt", flags: "" }
+const INTERRUPT_UNSAFELY: Command = { verb: "interrupt", flags: "--unsafe" }
+
+/** Completes the sentence "The execution waits for". */
+export const describeAwaitedEnd = ({ count, id = "", kind, name }: AwaitedEnd): string => {
   const child = Layout.formatAddress({ workflow: name, id })
-  const others = count > 1 ? `, and for ${count - 1} more` : ""
-  switch (kind) {
-    case "activity":
-      return {
-        description: `the execution waits for its cancelled activity ${formatElement(name)} to end${others}`,
-        // A second unsafe interrupt has no effect.
-        remedy: interrupt === "unsafe"
-          ? "If the activity's finalizer hangs, restart its process. The execution then goes on without it."
-          : "If the activity's finalizer hangs, run `workflows interrupt --unsafe` on this execution. Its " +
-            "compensations then begin without waiting for the activity."
-      }
-    case "child":
-      return {
-        description: `the execution waits for its interrupted child to end (${child})${others}`,
-        remedy: "Run `workflows get` on the child, and follow its advice. If the child's activity hangs, run " +
-          "`workflows interrupt --unsafe` on the child."
-      }
-    case "protectedChild":
-      return {
-        description: `an interrupt waits for a child that uninterruptible code awaits (${child})${others}`,
-        remedy: "Let the child finish, or run `workflows interrupt` on the child."
-      }
+  const work = {
+    activity: `its cancelled activity ${formatElement(name)} to end`,
+    child: `its interrupted child to end (${child})`,
+    protectedChild: `a child that uninterruptible code protects from an interrupt (${child})`
   }
+  return work[kind] + (count > 1 ? `, and for ${count - 1} more` : "")
+}
+
+/** Returns the sentences that tell an operator how to end the wait. */
+export const remedyOfAwaitedEnd = ({ kind }: AwaitedEnd, state: Layout.State): ReadonlyArray<string | Command> => {
+  if (kind === "protectedChild") return ["Let the child finish, or use ", INTERRUPT, " on the child."]
+  if (kind === "child") {
+    return [
+      "For the child, ",
+      GET,
+      " shows what holds it up. If its activity hangs, use ",
+      INTERRUPT_UNSAFELY,
+      " on the child."
+    ]
+  }
+  // A second unsafe interrupt has no effect.
+  return state.interrupt === "unsafe"
+    ? ["If the activity's finalizer hangs, restart its process. The execution then goes on without it."]
+    : [
+      "If the activity's finalizer hangs, use ",
+      INTERRUPT_UNSAFELY,
+      " on this execution. Its compensations then begin without waiting for the activity."
+    ]
 }

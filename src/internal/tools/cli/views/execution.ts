@@ -29,13 +29,14 @@ export const executionView = view(
     const { cursor, items } = yield* collect(pages(executionSteps, input), { limit, cursor: input.cursor })
     const steps = items.toSorted(compareSteps)
     if (json) return yield* writeJson({ ...detail, steps: { items: steps, cursor } })
-    const { onEnd, result, unsettled } = detail
+    const { ending, onEnd, result, unsettled } = detail
     const fields: ReadonlyArray<readonly [string, string | undefined]> = [
       ["workflow", detail.workflow],
       ["id", detail.id],
       ["key", detail.idempotencyKey],
       ["status", detail.isTerminated ? `${detail.status}, terminated by an operator` : formatStatus(detail)],
       ["problem", detail.problem?.message],
+      ["ending", ending && `${ending.description} That began at ${formatTime(ending.startedAt)}. ${ending.remedy}`],
       ...unsettled === undefined ? [] : listLines(unsettled),
       ["queued", detail.queued?.message],
       ["started", formatTime(detail.startedAt)],

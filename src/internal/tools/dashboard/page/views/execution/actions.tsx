@@ -85,8 +85,8 @@ export const Actions = (
           question={`Interrupt ${titleOf(data)}?`}
           {...changing(data, "Requested an interrupt of", { operation: "workflows.interrupt" })}
         >
-          Activities in progress will end normally. The execution will then interrupt its children, whose activities end
-          normally too, and run its compensations.
+          Activities in progress will end normally, unless the workflow has an InterruptGrace. The execution will then
+          interrupt its children in the same way, wait until they have ended, and run its compensations.
         </MutationButton>
       )}
       {isOpen && !data.isTerminated && !data.problem?.failedFinalizers && (
@@ -99,8 +99,8 @@ export const Actions = (
         >
           Activities in progress will be interrupted, and what they have done will not be compensated. Only a
           compensable request is sent again, and then compensated. Children get an ordinary interrupt, so their
-          activities continue until you interrupt each child unsafely too. The execution will then run its
-          compensations.
+          activities continue until you interrupt each child unsafely too. The execution will wait for its children, and
+          then run its compensations.
         </MutationButton>
       )}
       <Repairs data={data} />

@@ -77,6 +77,15 @@ const RetryAdvice = ({ data, retry }: { readonly data: ExecutionPage; readonly r
     : null
 }
 
+const EndingAdvice = ({ ending }: { readonly ending: NonNullable<ExecutionPage["ending"]> }) => (
+  <p class="problem execution-problem">
+    {ending.description} <AdminText text={wordsOf(ending, "remedy")} />{" "}
+    {ending.childId !== undefined && (
+      <a href={routeUrl("execution", { workflow: ending.name, id: ending.childId })}>Show the child</a>
+    )}
+  </p>
+)
+
 export const Advice = ({ data, retry }: { readonly data: ExecutionPage; readonly retry: RetryPreview | undefined }) => (
   <>
     {data.problem && (
@@ -85,6 +94,7 @@ export const Advice = ({ data, retry }: { readonly data: ExecutionPage; readonly
         <RemedyButton data={data} />
       </p>
     )}
+    {data.ending && <EndingAdvice ending={data.ending} />}
     {retry && <RetryAdvice data={data} retry={retry} />}
   </>
 )

@@ -1,0 +1,51 @@
+/**
+ * Shows that an execution waits for interrupted work to end. No time limit ends that wait, and the execution's
+ * compensations wait too, so an operator must be able to see which child or activity holds it up.
+ */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { describeAwaitedEnd, readAwaitedEnd, remedyOfAwaitedEnd } from "../../../workflows/storage/endings.ts"
+import type { Address } from "../../../workflows/storage/layout.ts"
+import { command, join, type Wording } from "../display/wording.ts"
+
+/**
+ * The interrupted work for which an execution has waited longest.
+ *
+ * @stability unstable
+ */
+export interface EndingRow {
+  /** An `activity` was cancelled, and a `child` interrupted. Uninterruptible code awaits a `protectedChild`. */
+  readonly kind: "activity" | "child" | "protectedChild"
+  /** The name of the activity, or of the child's workflow. */
+  readonly name: string
+  /** The execution id of a child. */
+  readonly childId: string | undefined
+  readonly startedAt: DateTime.Utc
+  /** What the execution waits for, in one sentence. */
+  readonly description: string
+  /** How to end the wait. */
+  readonly remedy: string
+}
+
+export const readEnding = (
+  tx: Attempt,
+  address: Address
+): Effect.Effect<(Omit<EndingRow, "remedy"> & { readonly remedy: Wording }) | undefined> =>
+  Effect.map(readAwaitedEnd(tx, address), (found) => {
+    if (found === undefined) return undefined
+    const { end, state } = found
+    const remedy = remedyOfAwaitedEnd(end, state).map((part) =>
+      typeof part === "string" ? part : command(`workflows.${part.verb}`, part.flags)
+    )
+    return {
+      kind: end.kind,
+      name: end.name,
+      childId: end.id,
+      startedAt: toDateTime(end.since),
+      description: sanitizeText(`The execution waits for ${describeAwaitedEnd(end)}.`),
+      remedy: join(remedy, "")
+    }
+  })
