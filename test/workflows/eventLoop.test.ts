@@ -445,9 +445,10 @@ describe("after a defect, a rewind of a workflow's event loop", () => {
     assert.deepStrictEqual([replay.delivered, replay.loop.counts.cancelled], [["kept"], 0])
   })
 
-  it("discards the end of what the defect has cancelled, so that repaired code need not cancel it", () => {
-    const body: Body = (wait) => Effect.andThen(Effect.race(wait("winner"), wait("loser")), wait("ended"))
-    assert.deepStrictEqual(rewind(body, ["winner", "ended"]).delivered, ["winner"])
+  it("discards the event that has died although the end of what it has cancelled has cancelled more", () => {
+    const inner = (wait: Parameters<Body>[0]) => Effect.andThen(Effect.race(wait("died"), wait("loser")), wait("ended"))
+    const body: Body = (wait) => Effect.andThen(Effect.race(inner(wait), wait("outer")), wait("last"))
+    assert.deepStrictEqual(rewind(body, ["died", "ended", "last"]).delivered, [])
   })
 
   it("keeps the winner of a race, and all events before it", () => {
