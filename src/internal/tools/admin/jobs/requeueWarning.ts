@@ -23,7 +23,8 @@ import { formatBound, mayLeaveSome } from "./confirmed.ts"
 
 type Noun = "job" | "durable action"
 
-const RISK = "Work that was already done can happen twice. A provider, such as a payment service, acts again if it " +
+export const RISK =
+  "Work that was already done can happen twice. A provider, such as a payment service, acts again if it " +
   "has forgotten the idempotency key. A workflow that the work starts runs again if its earlier execution is gone."
 
 const atLeast = (isExact: boolean): string => isExact ? "" : "at least "

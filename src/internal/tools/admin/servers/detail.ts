@@ -36,6 +36,7 @@ import { printElement } from "../display/tupleSyntax.ts"
 import { type ReadOptions, toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
 import type { LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
+import { mayHaveActed } from "./deadLetterAdvice.ts"
 import { findServer, readServerSummary, type ServerRow } from "./list.ts"
 import { makeReadContext, type ReadContext, readWholeState } from "./state.ts"
 
@@ -102,6 +103,8 @@ export interface DeadLetterRow extends MessageRow {
   readonly reason: DeadLetterReason
   /** A description of the failure. */
   readonly cause: string
+  /** Whether its handler works outside a transaction, as a locked one does. A requeue can then repeat a side effect. */
+  readonly mayHaveActed: boolean
 }
 
 /**
@@ -240,13 +243,14 @@ export const listQueue = Effect.fnUntraced(function*(input: Input.ServerPage) {
 export const listDeadLetters = Effect.fnUntraced(function*(input: Input.ServerPage) {
   const context = yield* makeReadContext(input)
   const page = yield* DeadLetters.page(context.tx, context.keys, input)
-  return mapPage(page, ({ attempts, cause, id, message, millis }): DeadLetterRow => ({
-    id,
-    ...decodeMessage(context, message),
-    attempts,
-    deadLetteredAt: toOptionalDateTime(millis || undefined),
-    reason: reasonOf(cause),
-    cause: sanitizeText(cause)
+  return mapPage(page, (letter): DeadLetterRow => ({
+    id: letter.id,
+    ...decodeMessage(context, letter.message),
+    attempts: letter.attempts,
+    deadLetteredAt: toOptionalDateTime(letter.millis || undefined),
+    reason: reasonOf(letter.cause),
+    cause: sanitizeText(letter.cause),
+    mayHaveActed: mayHaveActed(letter, context.manifest)
   }))
 })
 

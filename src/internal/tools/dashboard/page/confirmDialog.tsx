@@ -30,6 +30,8 @@ export interface Confirmation {
   readonly executions?: ReadonlyArray<Named> | undefined
   /** What to say instead of the server's refusal of an option, by the option's name. */
   readonly refusals?: ReadonlyMap<string, string> | undefined
+  /** Sends the request. Default: `mutate`. */
+  readonly send?: typeof mutate | undefined
   /** Default: refreshes every query on the page. */
   readonly onSuccess?: (() => void) | undefined
 }
@@ -113,7 +115,8 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
       showToast(id, { title, text, phase: "running" })
     }
     try {
-      const { details = "", summary = "" } = await mutate({ ...confirmation.body, ...fields }, showProgress)
+      const { body, send = mutate } = confirmation
+      const { details = "", summary = "" } = await send({ ...body, ...fields }, showProgress)
       close()
       const { executions = [], onSuccess = refreshQueries, reportPrefix = "", successText } = confirmation
       if (successText === undefined) keepDetails(confirmation.title, withKeysOf(executions, details))

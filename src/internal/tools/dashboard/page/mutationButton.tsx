@@ -12,7 +12,7 @@ export type SetFields<Name extends Operation> = <Given extends MutationFields<Na
 ) => void
 
 /** What the dialog does with the response. */
-type Outcome = Pick<Confirmation, "executions" | "onSuccess" | "refusals" | "reportPrefix" | "successText">
+type Outcome = Pick<Confirmation, "executions" | "onSuccess" | "refusals" | "reportPrefix" | "send" | "successText">
 
 /** Opens a confirmation dialog. `children` says what the mutation will do. */
 export const MutationButton = <const Body extends MutationBody>(

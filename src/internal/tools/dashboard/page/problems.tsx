@@ -22,10 +22,10 @@ const WARNINGS = new Set([
 
 export const toneOf = (tag: string) => WARNINGS.has(tag) ? "warn" : "bad"
 
-/** Shows the tag of a problem in separate words, such as "dead letters". */
-export const ProblemBadge = ({ tag }: { readonly tag: string }) => (
-  <Badge tone={toneOf(tag)}>{tag.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)}</Badge>
-)
+/** Returns the tag of a problem in separate words, such as "dead letters". */
+export const problemName = (tag: string): string => tag.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)
+
+export const ProblemBadge = ({ tag }: { readonly tag: string }) => <Badge tone={toneOf(tag)}>{problemName(tag)}</Badge>
 
 /** An action that blocks others is pending, and the button of a pending job has another name. */
 const OF_BLOCKED_ACTION: Controls = { "jobs.requeue": button("Run now") }

@@ -36,12 +36,18 @@ const countServers = (definitions: ReadonlyArray<string>) =>
     return Effect.map(allReads(counts), (all) => all.reduce<number>((sum, count = 0) => sum + count, 0))
   })
 
-const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck }: Params, context: RunContext) {
+const readPage = Effect.fnUntraced(function*(params: Params, context: RunContext) {
+  const { cursor, definition, prefix, problem, stuck } = params
   const { names: definitions } = yield* context.samples.names
   const { list } = serverOperations
-  const input = yield* Input.decodeCall(list, [{ definition, prefix: parsePrefix(prefix), stuck: stuck === "1" }])
+  const input = yield* Input.decodeCall(list, [{
+    definition,
+    prefix: parsePrefix(prefix),
+    problem,
+    stuck: stuck === "1"
+  }])
   const page = yield* readListPage(list, input as never, { limit: MAX_SERVERS, cursor }, context)
-  const isFiltered = parsePrefix(prefix) !== undefined || stuck === "1"
+  const isFiltered = parsePrefix(prefix) !== undefined || stuck === "1" || problem !== undefined
   const hasPages = cursor !== undefined || page.cursor !== undefined
   const total = hasPages && !isFiltered
     ? yield* countServers(definition === undefined ? definitions : [definition])

@@ -1,9 +1,11 @@
 // The paginated list of servers, filtered by definition and tuid prefix.
 import { useLayoutEffect, useRef, useState } from "preact/hooks"
+import { STUCK_REASONS } from "../../../admin/display/urgency.ts"
 import type { ServersPage } from "../../queries/servers.ts"
 import { queryPath, usePolled } from "../api.ts"
 import { Card, Loaded, Page, Pager } from "../components.tsx"
 import { exact, plural } from "../format.ts"
+import { problemName } from "../problems.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
 import { ServerTable } from "./serverTable.tsx"
 
@@ -27,7 +29,7 @@ export const Servers = ({ route: { params } }: ViewProps) => {
     <Page title="Servers" subtitle="Every server of the tenant, by definition and tuid">
       <Search params={search} definitions={definitions.current} />
       <Card
-        title={search["stuck"] === "1" ? "Servers that need attention" : "Servers"}
+        title={search["stuck"] === "1" || search["problem"] ? "Servers that need attention" : "Servers"}
         note={data && describeCount(data, cursor)}
       >
         <Loaded polled={polled}>
@@ -100,6 +102,13 @@ const Search = ({ definitions, params }: {
           autocomplete="off"
           onInput={(event) => setPrefix(event.currentTarget.value)}
         />
+      </label>
+      <label>
+        <span>Problem</span>
+        <select value={params["problem"] ?? ""} onChange={(event) => change({ problem: event.currentTarget.value })}>
+          <option value="">Any or none</option>
+          {STUCK_REASONS.map((tag) => <option key={tag} value={tag}>{problemName(tag)}</option>)}
+        </select>
       </label>
       <label class="check">
         <input

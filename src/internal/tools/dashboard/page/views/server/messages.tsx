@@ -1,6 +1,6 @@
 // The queue and the dead letters on a server's dashboard page. With their buttons, an operator retries or skips a
 // message that blocks the queue, and requeues dead letters after a fix.
-import { DEAD_CALL_ADVICE } from "../../../../admin/display/deadCalls.ts"
+import { DEAD_CALL_ADVICE, DEAD_CAST_ADVICE } from "../../../../admin/display/deadCalls.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Count, Countdown, Disclosure, RelativeTime, Table } from "../../components.tsx"
 import { storedValue } from "../../format.ts"
@@ -145,10 +145,13 @@ export const AllDeadLettersButtons = ({ data }: { readonly data: ServerPage }) =
   </>
 )
 
-const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage; readonly letter: Message }) => {
+const DeadLetterButtons = ({ data, letter }: {
+  readonly data: ServerPage
+  readonly letter: ServerPage["dead"]["items"][number]
+}) => {
   const body = { ...addressOf(data), id: letter.id }
   const name = `the dead letter ${nameOf(letter)} of ${serverName(data)}`
-  const advice = letter.isCall && DEAD_CALL_ADVICE
+  const advice = letter.isCall ? DEAD_CALL_ADVICE : letter.mayHaveActed && DEAD_CAST_ADVICE
   return (
     <>
       <MutationButton
