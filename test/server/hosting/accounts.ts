@@ -100,10 +100,12 @@ export type Accounts = ReturnType<typeof accounts>
 
 /** Returns whether a row exists once per process, definition or job type, regardless of the number of servers. */
 const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
-  if (area === "d") return ["manifest", "fields", "watch", "log", "count"].includes(kind as string)
+  if (area === "d") {
+    return ["manifest", "fields", "releases", "stateReleases", "watch", "log", "count"].includes(kind as string)
+  }
   if (area === "a") return kind === "rows" || kind === "tag"
   if (area === "j") {
-    return ["manifest", "fields", "watch", "count", "retention", "deadRetention"].includes(kind as string)
+    return ["manifest", "fields", "releases", "watch", "count", "retention", "deadRetention"].includes(kind as string)
   }
   return area === "h" || area === "m" || area === "w" || area === "r" || area === "reconciler"
 }

@@ -65,7 +65,10 @@ export const makeCodec = <A>(schema: StateSchema<A>) => {
     ...codec,
     read: Effect.fnUntraced(function*(prefix: Uint8Array) {
       const { begin, end } = Tuple.range([], prefix)
-      return yield* codec.fromRows(prefix, yield* (yield* CurrentAttempt).getRange(begin, end))
+      const decoded = yield* codec.fromRows(prefix, yield* (yield* CurrentAttempt).getRange(begin, end))
+      if (decoded === undefined) return undefined
+      const { json: _, ...stored } = decoded
+      return stored as Stored<A>
     }),
     write: (prefix: Uint8Array, previous: Stored<A> | undefined, value: A) =>
       Effect.flatMap(CurrentAttempt, (tx) => codec.writeIn(tx, prefix, previous, value))

@@ -3,27 +3,29 @@ import { assert, describe, it } from "@effect/vitest"
 import { Redacted, Result, Schema } from "effect"
 import { getCodec } from "../../../src/internal/base/encoding/codec.ts"
 import { getMask } from "../../../src/internal/base/redaction/deriveMask.ts"
-import { type Mask, union } from "../../../src/internal/base/redaction/mask.ts"
-import { decodeMask, encodeMask } from "../../../src/internal/base/redaction/storedMask.ts"
-import { DeclaredFields, fieldsOfManifest } from "../../../src/internal/store/fields/declaredFields.ts"
+import { DeclaredFields } from "../../../src/internal/store/fields/declaredFields.ts"
+import { FieldSet } from "../../../src/internal/store/fields/fieldSet.ts"
 import { FieldHistory } from "../../../src/internal/store/fields/newFields.ts"
 
 type AnySchema = Schema.Codec<any, any>
 
 const declare = (schema: AnySchema | undefined) => new DeclaredFields([["Pay", schema]])
 
-const stored = (...masks: ReadonlyArray<Mask>) => decodeMask(encodeMask(union(...masks)))
+const stored = (...sets: ReadonlyArray<FieldSet>) => FieldSet.decode(FieldSet.union(...sets).encoded)
 
 /** Returns the new field that `schema` finds in a payload, if `earlier` was declared before it and `later` after it. */
 const findNew = (
   schema: AnySchema | undefined,
   payload: unknown,
-  { earlier = [] as Mask, later = [] as Mask } = {}
+  { earlier = FieldSet.union(), later = FieldSet.union() } = {}
 ) => {
   const declared = declare(schema)
-  const own = { millis: 10, fields: stored(declared.mask, earlier) }
-  const history = new FieldHistory(declared, own, [{ millis: 20, fields: stored(later) }], 10)
-  return history.describeNewField({ name: "Pay", payload, millis: 30 })?.replace(/ is newer .*/, "")
+  const own = { millis: 10, fields: stored(declared.fields, earlier) }
+  const history = new FieldHistory(declared, own, [{ millis: 20, fields: stored(later) }], 10, {
+    latest: later,
+    replacements: []
+  })
+  return history.describeMissingField({ name: "Pay", json: payload, millis: 30 })?.replace(/ is newer .*/, "")
 }
 
 const line = { amount: 1, coupon: "HALF" }
@@ -97,8 +99,8 @@ describe("undeclared fields", () => {
       const [plain, rich] = [wrap(Plain), wrap(Rich)]
       const payload = Result.getOrThrow(getCodec(rich).encode(makeValue(rich)))
       assert.strictEqual(findNew(plain, payload), `the field "${path}"`)
-      assert.isUndefined(findNew(plain, payload, { earlier: declare(rich).mask }))
-      assert.isFalse(declare(rich).mayLackField("Pay", payload))
+      assert.isUndefined(findNew(plain, payload, { earlier: declare(rich).fields }))
+      assert.isFalse(declare(rich).mayLackField({ name: "Pay", json: payload }))
     })
   }
 
@@ -107,7 +109,7 @@ describe("undeclared fields", () => {
   })
 
   it("a removed field does not excuse a newer field beside it", () => {
-    const earlier = declare(Rich).mask
+    const earlier = declare(Rich).fields
     assert.strictEqual(findNew(Plain, { ...line, note: "" }, { earlier }), `the field "note"`)
   })
 
@@ -115,31 +117,31 @@ describe("undeclared fields", () => {
     assert.strictEqual(findNew(undefined, { coupon: "HALF" }), `the field "coupon"`)
     assert.strictEqual(findNew(undefined, 5), "the payload")
     assert.isUndefined(findNew(undefined, { coupon: null }))
-    assert.isUndefined(findNew(undefined, 5, { earlier: declare(Schema.Int).mask }))
-    assert.isUndefined(findNew(undefined, line, { earlier: declare(Rich).mask }))
+    assert.isUndefined(findNew(undefined, 5, { earlier: declare(Schema.Int).fields }))
+    assert.isUndefined(findNew(undefined, line, { earlier: declare(Rich).fields }))
   })
 
   it("an empty struct accepts any field, until a later receiver declares that field", () => {
     assert.isUndefined(findNew(Schema.Struct({}), line))
-    assert.strictEqual(findNew(Schema.Struct({}), line, { later: declare(Rich).mask }), `the field "amount"`)
+    assert.strictEqual(findNew(Schema.Struct({}), line, { later: declare(Rich).fields }), `the field "amount"`)
   })
 
   for (const [kind, open] of Object.entries(OPEN_SCHEMAS)) {
     it(`a field that a later member of a union allows as ${kind} is not newer, until a later receiver declares it`, () => {
       const schema = Schema.Union([Plain, open])
       assert.isUndefined(findNew(schema, line))
-      assert.strictEqual(findNew(schema, line, { later: declare(Rich).mask }), `the field "coupon"`)
+      assert.strictEqual(findNew(schema, line, { later: declare(Rich).fields }), `the field "coupon"`)
     })
 
     it(`a field that an earlier release has allowed as ${kind} is removed, until a later receiver declares it`, () => {
-      const earlier = declare(open).mask
+      const earlier = declare(open).fields
       assert.isUndefined(findNew(Plain, line, { earlier }))
-      assert.strictEqual(findNew(Plain, line, { earlier, later: declare(Rich).mask }), `the field "coupon"`)
+      assert.strictEqual(findNew(Plain, line, { earlier, later: declare(Rich).fields }), `the field "coupon"`)
     })
   }
 
   it("a record does not excuse a field whose value it would reject", () => {
-    const earlier = declare(Schema.Record(Schema.String, Schema.Int)).mask
+    const earlier = declare(Schema.Record(Schema.String, Schema.Int)).fields
     assert.strictEqual(findNew(Plain, line, { earlier }), `the field "coupon"`)
   })
 
@@ -151,14 +153,14 @@ describe("undeclared fields", () => {
 
   it("a secret in a manifest counts as a declared field, but does not excuse new fields inside it", () => {
     const withCard = Schema.Struct({ card: Schema.Redacted(Plain) })
-    const earlier = fieldsOfManifest([["Pay", getMask(withCard)]])
+    const earlier = FieldSet.ofManifest([["Pay", getMask(withCard)]])
     assert.isUndefined(findNew(Plain, { amount: 1, card: { amount: 1 } }, { earlier }))
     assert.strictEqual(findNew(withCard, { card: line }, { earlier }), `the field "card.*"`)
   })
 
   it("the order of the fields does not change the checksum of a schema", () => {
     const { amount, coupon } = Rich.fields
-    assert.strictEqual(declare(Schema.Struct({ coupon, amount })).checksum, declare(Rich).checksum)
-    assert.notStrictEqual(declare(Plain).checksum, declare(Rich).checksum)
+    assert.strictEqual(declare(Schema.Struct({ coupon, amount })).fields.checksum, declare(Rich).fields.checksum)
+    assert.notStrictEqual(declare(Plain).fields.checksum, declare(Rich).fields.checksum)
   })
 })

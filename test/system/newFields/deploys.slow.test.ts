@@ -1,4 +1,4 @@
-/** Simulates deploys and rollbacks that add or remove the optional field `coupon`, with the default options. */
+/** Simulates deploys and rollbacks that add, remove or rename the optional field `coupon`, with the default options. */
 import { assert, it } from "@effect/vitest"
 import { type Duration, Effect, Layer, Logger, Schema } from "effect"
 import { Admin, type Backend, DgenWorkflow, Tenant } from "effect-dgen"
@@ -133,16 +133,17 @@ story(
   }
 )
 
+const runMap = ({ worker }: Shop, ...created: Array<string>) =>
+  Effect.scoped(
+    Effect.flatMap(
+      Tenant.makeMap(["customers"], () => worker),
+      (map) => Effect.andThen(Effect.forEach(created, map.create), Effect.never)
+    )
+  )
+
 for (const isAdded of [true, false]) {
   const verdict = isAdded ? "does not run without an added field" : "runs without a removed field"
   story(`in a tenant that the new release opens first, work ${verdict}`, function*({ plain, rich, runsWithin, world }) {
-    const runMap = ({ worker }: Shop, ...created: Array<string>) =>
-      Effect.scoped(
-        Effect.flatMap(
-          Tenant.makeMap(["customers"], () => worker),
-          (map) => Effect.andThen(Effect.forEach(created, map.create), Effect.never)
-        )
-      )
     const richProcess = isAdded
       ? yield* Effect.andThen(spawn(world, runMap(plain, "first")), spawn(world, runMap(rich, "shop")))
       : yield* Effect.tap(spawn(world, runMap(rich, "first")), spawn(world, runMap(plain, "shop")))
@@ -153,13 +154,48 @@ for (const isAdded of [true, false]) {
   })
 }
 
+const VOUCHER = { voucher: Schema.optionalKey(Schema.String) }
+
+story(
+  "work with a renamed field is set aside and listed, even if a further release follows",
+  function*({ rich, runs, runsWithin, world }) {
+    for (const release of [rich, makeShop(runs, VOUCHER)]) yield* (yield* deploy(world, release)).kill
+    yield* inSender(world, sendAll(rich, "a"))
+    yield* deploy(world, makeShop(runs, { ...VOUCHER, tip: Schema.optionalKey(Schema.Int) }))
+    assert.deepStrictEqual(yield* runsWithin("12 minutes"), [])
+    const { items } = yield* inSender(world, Admin.tenants.problems())
+    assert.includeMembers(items.map(({ _tag }) => _tag), ["deadJobs", "deadLetters", "stoppedExecution"])
+    const letters = yield* inSender(world, Tenant.transact(Admin.deadLetters.list("Order", ["cast", "a"])))
+    assert.include(letters.items[0]!.cause, `Schema.encodeKeys({ voucher: "coupon" })`)
+  }
+)
+
+story("work runs if its field is removed in one release, and another is added in the next", function*(story) {
+  const { plain, rich, runs, runsWithin, world } = story
+  for (const release of [rich, plain]) yield* (yield* deploy(world, release)).kill
+  yield* inSender(world, sendAll(rich, "a"))
+  yield* deploy(world, makeShop(runs, VOUCHER))
+  assert.deepStrictEqual(yield* runsWithin("1 minute"), each(undefined))
+})
+
+story(
+  "in a tenant that the new release opens first, work does not run without a renamed field",
+  function*({ rich, runs, runsWithin, world }) {
+    const oldProcess = yield* spawn(world, runMap(rich, "first"))
+    yield* spawn(world, runMap(makeShop(runs, VOUCHER), "shop"))
+    yield* Effect.andThen(Effect.sleep("30 seconds"), oldProcess.kill)
+    yield* inSender(world, Tenant.transact(rich.Charges.add(1, withCoupon("a"))))
+    assert.deepStrictEqual(yield* runsWithin("4 seconds"), [])
+  }
+)
+
 story(
   "a job type keeps only its latest rows of fields, which still have the fields of the first release",
   function*({ rich, runs, runsWithin, world }) {
     const startWorker = ({ worker }: Shop) => spawn(world, inShop(worker)(Effect.never))
     yield* (yield* startWorker(rich)).kill
     for (let index = 0; index < 34; index++) {
-      yield* (yield* startWorker(makeShop(runs, { [`note${index}`]: Schema.optionalKey(Schema.String) }))).kill
+      yield* (yield* startWorker(makeShop(runs, { [`note${index}`]: Schema.optionalKey(Schema.Int) }))).kill
     }
     yield* startWorker(makeShop(runs))
     const readRows = Effect.flatMap(

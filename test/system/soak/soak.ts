@@ -280,7 +280,9 @@ const isPermanent = (key: Tuple.Tuple): boolean => {
   if (isFormatMarker || isUserKey) return true
   if (area !== 1) return false
   if (kind === "s") return IDLE_SERVER_KEYS.has(String(part))
-  if (kind === "d") return ["list", "count", "manifest", "fields"].includes(index as string)
+  if (kind === "d") {
+    return ["list", "count", "manifest", "fields", "releases", "stateReleases"].includes(index as string)
+  }
   // The tenant has its activity and, on FoundationDB, a bounded number of counters for shared watches.
   return kind === "r" || kind === "w"
 }

@@ -5,8 +5,10 @@
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import { child, UNKNOWN } from "../../base/redaction/mask.ts"
-import { DeclaredFields, fieldsOfManifest } from "../../store/fields/declaredFields.ts"
+import { DeclaredFields } from "../../store/fields/declaredFields.ts"
+import { FieldSet } from "../../store/fields/fieldSet.ts"
 import { FIELDS_TABLE, type Receiver } from "../../store/fields/newFields.ts"
+import { releasesTable } from "../../store/fields/renamedFields.ts"
 import * as Table from "../../store/table/table.ts"
 import { JobType } from "../definition/layout.ts"
 import type { JobPayload, JobTypeModel } from "../definition/model.ts"
@@ -14,6 +16,8 @@ import { readJobManifest } from "./manifest.ts"
 import type { StoredJobRow } from "./row.ts"
 
 export const DataFields = Table.make(JobType, "fields", FIELDS_TABLE)
+
+export const DataReleases = Table.make(JobType, "releases", releasesTable("the data"))
 
 /** The name of a job type's only payload. */
 export const PAYLOAD = "payload"
@@ -23,11 +27,12 @@ const getDeclared = memoize(({ schema }: JobPayload) => new DeclaredFields([[PAY
 export const getJobReceiver = memoize(({ payload, type }: JobTypeModel): Receiver => ({
   declared: getDeclared(payload),
   rows: (tx) => DataFields.in(tx.prefix, [type]),
+  releases: (tx) => DataReleases.in(tx.prefix, [type]),
   readManifest: (tx) =>
     Effect.map(
       readJobManifest(tx, type),
       (mask = UNKNOWN) =>
-        fieldsOfManifest([[PAYLOAD, payload.index === undefined ? mask : child(mask, String(payload.index))]])
+        FieldSet.ofManifest([[PAYLOAD, payload.index === undefined ? mask : child(mask, String(payload.index))]])
     )
 }))
 

@@ -34,7 +34,7 @@ import { backgroundLoop, cappedBackoff } from "../../base/runtime/backgroundLoop
 import { forbidInDryRun } from "../../base/runtime/dryRun.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
-import { CurrentReceiverStarts } from "../fields/newFields.ts"
+import { CurrentReceiverStarts } from "../fields/starts.ts"
 import { guardOperation } from "../transaction/operationGuard.ts"
 import { findTenant, type FoundTenant, layerOfFound } from "./layer.ts"
 import { checkPath, failInvalid, formatTenantPath } from "./path.ts"

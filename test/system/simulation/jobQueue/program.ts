@@ -33,6 +33,7 @@ const PERMANENT = new Set([
   "count",
   "deadRetention",
   "fields",
+  "releases",
   "manifest",
   "retention",
   "settings",

@@ -64,9 +64,9 @@ import { record } from "../../definition/metrics.ts"
 import type { Behaviour, Options } from "../../definition/model.ts"
 import { prefetchHistory } from "../../features/history/storage.ts"
 import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
-import { declareSecrets, undeclaredManifestKeys } from "../../storage/manifest.ts"
+import { declareState, undeclaredManifestKeys } from "../../storage/manifest.ts"
 import { restoreCurrentServer } from "../../storage/serverAccess.ts"
-import { decodeError, withServerIdentity } from "../../storage/state.ts"
+import { decodeError, isFreeOfData, withServerIdentity } from "../../storage/state.ts"
 import type { Recipient } from "../../storage/target.ts"
 import { AttemptStates } from "./attemptStates.ts"
 
@@ -284,16 +284,16 @@ const handleCall = Effect.fnUntraced(function*(
   if (Exit.isFailure(reply)) return yield* Effect.fail(new ErrorReply(Cause.squash(reply.cause), batch))
   const { saved } = yield* finishTransaction(batch)
   if (saved.stored !== undefined) states.set({ definition, keys, record: saved, isContended: server.cache.isContended })
-  if (saved.header.version !== batch.loaded.header.version) yield* declareSecrets(tx, definition)
+  if (saved.header.version !== batch.loaded.header.version) yield* declareState(tx, definition)
   return reply.value
 })
 
 /**
  * Logs why the callee's state is unreadable, and returns an error without those details, because they can quote a state
- * that belongs to another customer. A `NewerVersion` error only names versions, so it is returned as it is.
+ * that belongs to another customer. An error that only names versions or fields is returned as it is.
  */
 const withoutData = (server: ServerInstance, tx: Attempt, { error }: UnreadableState): StateError => {
-  if (error.reason === "NewerVersion") return error
+  if (isFreeOfData(error)) return error
   const log = logError(`${formatServer(server)}: callTx cannot read the stored state`, error)
   tx.onResult.push(() => runForkClean(server.context)(log))
   return decodeError(error.reason, "the log has the details")
