@@ -2,8 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Layer, Option, Schema } from "effect"
 import { DgenQueue, DgenServer, Jobs, Tenant } from "effect-dgen"
-import { DataFields } from "../../../src/internal/jobs/storage/dataFields.ts"
-import { MessageFields } from "../../../src/internal/server/storage/messageFields.ts"
+import { DataFields, DataReleases } from "../../../src/internal/jobs/storage/dataFields.ts"
+import { MessageFields, MessageReleases } from "../../../src/internal/server/storage/messageFields.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { runTransaction } from "../../../src/internal/store/transaction/retries/retryLoop.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../server/support.ts"
@@ -68,6 +68,57 @@ storeSuite((name, backend) => {
         const quote = yield* Effect.forkChild(order.call("Quote", withCoupon("a"), { timeout: "1 minute" }))
         yield* deploy(rich.host)
         assert.strictEqual(yield* Fiber.join(quote), "HALF")
+      })
+    )
+
+    test(
+      "a call that waits for a new field times out with an error that names the field, and so does a call behind it",
+      Effect.gen(function*() {
+        const { plain, rich } = releases()
+        yield* deploy(plain.host)
+        const order = yield* rich.Order.client({ tuid: ["a"] })
+        const errors = [
+          yield* Effect.flip(order.call("Quote", withCoupon("a"))),
+          yield* Effect.flip(order.call("Ping"))
+        ]
+        for (const error of errors) {
+          assert.strictEqual(error._tag, "CallTimeout")
+          assert.include(
+            error.message,
+            `in the message "Quote", the field "coupon" is newer than this version's schema`
+          )
+          assert.notInclude(JSON.stringify(error), "coupon")
+        }
+      })
+    )
+
+    test(
+      "the timeout of a call behind an undecodable message does not quote that message",
+      Effect.gen(function*() {
+        const { plain } = releases()
+        yield* deploy(makeShop([], { id: Schema.Literal("known") }).host)
+        const order = yield* plain.Order.client({ tuid: ["a"] })
+        yield* order.cast("Pay", { id: "private" })
+        const { message } = yield* Effect.flip(order.call("Ping"))
+        assert.include(message, "a version of the application that can decode its first message")
+        assert.notMatch(message, /private|known/)
+      })
+    )
+
+    test(
+      "a field that was added and soon deleted is not called newer, and its error gives the line that keeps it",
+      Effect.gen(function*() {
+        const { plain, rich } = releases()
+        for (const { host } of [plain, rich]) yield* Effect.scoped(deploy(host))
+        const order = yield* rich.Order.client({ tuid: ["a"] })
+        yield* order.cast("Pay", withCoupon("a"))
+        const { message } = yield* Effect.scoped(Effect.andThen(deploy(plain.host), Effect.flip(order.call("Ping"))))
+        assert.include(message, "removed the field on purpose")
+        assert.include(message, "coupon: Schema.optionalKey(Schema.Unknown)")
+        assert.notInclude(message, "newer")
+        const runs: Array<string> = []
+        yield* deploy(makeShop(runs, { coupon: Schema.optionalKey(Schema.Unknown) }).host)
+        assert.deepStrictEqual(yield* until(Effect.succeed(runs), () => runs.length > 0), ["cast HALF"])
       })
     )
 
@@ -189,6 +240,8 @@ storeSuite((name, backend) => {
           Effect.sync(() => {
             MessageFields.in(tx.prefix, ["Order"]).clear(tx, [])
             DataFields.in(tx.prefix, ["charges"]).clear(tx, [])
+            MessageReleases.in(tx.prefix, ["Order"]).clear(tx, [])
+            DataReleases.in(tx.prefix, ["charges"]).clear(tx, [])
           }))
         const reads: Array<Uint8Array> = []
         const tenant = yield* interceptedTenant({ reads: (begin) => reads.push(begin) })
@@ -204,7 +257,7 @@ storeSuite((name, backend) => {
           "job undefined",
           "job undefined"
         ])
-        assert.isEmpty(reads.filter(inTable(MessageFields, DataFields)))
+        assert.isEmpty(reads.filter(inTable(MessageFields, DataFields, MessageReleases, DataReleases)))
       })
     )
   })

@@ -22,6 +22,7 @@ import type * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { newIdentity } from "../../../base/encoding/identity.ts"
+import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
 import { traceMessageId } from "../../../base/telemetry/tracing.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
@@ -40,6 +41,7 @@ import { awaitResult } from "./awaitResult.ts"
 import { encodeOrigin, monitorCall } from "./callCycles.ts"
 import { type CancelSignal, eitherSignal, withCancellation } from "./cancellation.ts"
 import type { CheckedMessage } from "./outgoingMessage.ts"
+import { readBlockage } from "./queueBlockage.ts"
 import { findCrash } from "./recentCrashes.ts"
 
 /**
@@ -97,6 +99,9 @@ export const runCall = (
   return withCancellation(reply, onStop === undefined ? onTimeout : eitherSignal(onTimeout, onStop))
 }
 
+/** The share of its time after which a call reads why it waits. A read at the timeout would delay the error. */
+const DIAGNOSIS_SHARE = 0.9
+
 const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<unknown> => (cancel, context) => {
   const { checked, remainingMillis, timeoutMillis } = call
   const clock = Context.get(context, Clock.Clock)
@@ -105,10 +110,17 @@ const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<u
   const startMillis = monotonicMillis(clock)
   let stopTimer: () => void
   let waitForOpenGate: Fiber.Fiber<void> | undefined
-  const startTimer = (millis: number): void => {
-    stopTimer = setSharedTimeout(clock, context, millis, EXACT_RESOLUTION, onTimeout)
+  let diagnosis: Fiber.Fiber<string | undefined> | undefined
+  const startTimer = (millis: number, onDue = onTimeout): void => {
+    stopTimer = setSharedTimeout(clock, context, millis, EXACT_RESOLUTION, onDue)
   }
-  const onTimeout = () => {
+  const diagnose = () => {
+    const leftMillis = startMillis + remainingMillis - monotonicMillis(clock)
+    if (leftMillis <= 0) return onTimeout()
+    startTimer(leftMillis)
+    diagnosis = runForkClean(target.tenant.context)(readBlockage(target))
+  }
+  const onTimeout = (): void => {
     // Invariant 3.
     if (gate.isClosedDuringWork(context)) {
       waitForOpenGate = Effect.runForkWith(context)(gate.whenOpen(Effect.sync(() => startTimer(timeoutMillis))))
@@ -117,12 +129,17 @@ const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<u
     const fields = { ...serverIdentity(target), tag: checked.message.tag, timeoutMillis }
     const storeError = lastStoreError(target.tenant.backend, clock, timeoutMillis)
     const error = new CallTimeout(storeError === undefined ? fields : { ...fields, storeError })
-    // A crash that the server has had during the call may explain the timeout. It is not a field of the error's schema.
-    Object.defineProperty(error, "crash", { value: findCrash(target, startMillis), enumerable: false })
+    // These may explain the timeout. They are not fields of the error's schema.
+    const read = diagnosis?.pollUnsafe()
+    Object.defineProperties(error, {
+      crash: { value: findCrash(target, startMillis), enumerable: false },
+      blockage: { value: read?._tag === "Success" ? read.value : undefined, enumerable: false }
+    })
     cancel(Effect.succeed(error))
   }
-  startTimer(remainingMillis)
+  startTimer(Math.floor(DIAGNOSIS_SHARE * remainingMillis), diagnose)
   return () => {
+    diagnosis?.interruptUnsafe()
     waitForOpenGate?.interruptUnsafe()
     stopTimer()
   }

@@ -36,9 +36,16 @@ export class CallTimeout extends Schema.TaggedError<CallTimeout>("effect-dgen/Dg
    */
   declare readonly crash?: string | undefined
 
+  /**
+   * Says that the server could not decode its next message or load its state, if the store showed that shortly before the
+   * timeout. It names a field that the server's schema lacks, but no stored value. The error's schema and JSON omit this field.
+   */
+  declare readonly blockage?: string | undefined
+
   override get message(): string {
     const known = [
       this.crash && `In this process, ${this.crash}. The log has the details`,
+      this.blockage,
       this.storeError && `The store's last error was ${this.storeError}`
     ].filter(Boolean)
     const reason = known.length > 0 ? known.join(". ") : TIMEOUT_CAUSES
