@@ -11,16 +11,10 @@ export interface CallSite {
   readonly stack?: string
 }
 
-/** Each frame costs most of a microsecond. Three reach the application even through the two functions of `pipe`. */
-const MAX_FRAMES = 3
-
 /** Records the callers of `callee`, which must be running. The engine formats them only if the stack is read. */
 export const captureCallSite = (callee: Function): CallSite => {
   const site = {}
-  const { stackTraceLimit } = Error
-  Reflect.set(Error, "stackTraceLimit", Math.min(stackTraceLimit, MAX_FRAMES))
   Error.captureStackTrace(site, callee)
-  Reflect.set(Error, "stackTraceLimit", stackTraceLimit)
   return site
 }
 
