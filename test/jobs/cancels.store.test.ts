@@ -267,6 +267,21 @@ jobsSuite("cancels", ({ live }) => {
   )
 
   live(
+    "a cancel keeps the last error of a pending or running job, whose dependents are still cancelled",
+    Effect.gen(function*() {
+      for (const state of ["pending", "running"]) {
+        yield* transact(Copies.fail(yield* start(state), new Error("disk full")))
+        const attempt = state === "running" ? yield* acceptNow(Copies) : undefined
+        yield* transact(Copies.cancel(state))
+        if (attempt !== undefined) yield* transact(Copies.release(attempt))
+        assert.match((yield* Copies.awaitEnd(state)).error!, /^the job was cancelled\. Its last error: .*disk full/)
+        yield* transact(Steps.add(state, "input", { dependsOn: { job: Copies, id: state } }))
+        assert.strictEqual(yield* endOf(state, Steps), "cancelled input")
+      }
+    })
+  )
+
+  live(
     "a dependent is dead if its parent fails with the text of a cancel",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data, maxAttempts: 1 })
