@@ -49,12 +49,12 @@ jobsSuite("what the tools say of a job", ({ live }) => {
       const listsOf = (text: string, limit: number) =>
         Effect.map(
           transact(Admin.search(text, { limit })),
-          ({ jobLists }) => jobLists.map(({ prefix, type }) => [type.json, prefix?.json])
+          ({ jobLists }) => jobLists.map(({ prefix, startsWith, type }) => [type.json, prefix?.json ?? startsWith])
         )
       assert.deepStrictEqual(yield* listsOf("acme", 4), [])
       assert.deepStrictEqual(yield* listsOf("acme", 3), [["work", ["acme"]]])
       assert.deepStrictEqual(yield* listsOf("ac", 3), [["work", ["acme"]]], "a list needs the whole element")
-      assert.deepStrictEqual(yield* listsOf("zeta", 3), [["work", undefined]])
+      assert.deepStrictEqual(yield* listsOf("zeta", 3), [["work", "zeta"]])
 
       yield* transact(Jobs.make("x-rays", { data: Schema.String }).add(["acme", 0], ""))
       assert.deepStrictEqual(yield* listsOf("ac", 3), [["work", ["acme"]], ["x-rays", ["acme"]]])

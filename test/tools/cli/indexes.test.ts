@@ -49,7 +49,8 @@ it.live("the CLI finds the servers of a key, and explains an empty result", () =
       assert.strictEqual(yield* find("email", "1", key), `TUID\n["${owner}"]\n`)
     }
     assert.notInclude(notes, "No server")
-    assert.notInclude(yield* find("email", "1", "7"), "bob")
+    assert.include((yield* Effect.flip(find("email", "1", "7"))).message, `write ["7"]`)
+    assert.notInclude(yield* find("email", "1", "8"), "bob")
     assert.match(notes, /No key begins with these elements.*7 is a number/)
     for (const key of ["", `["ada`]) {
       assert.deepInclude(yield* Effect.flip(find("email", "1", key)), { _tag: "InvalidOption", option: "key" })

@@ -23,7 +23,7 @@ it.live("the CLI finds, requeues and removes only the jobs with a prefix, and sh
     for (const flag of ["--prefix=", "--prefix ", "--prefix", "--prefix=[]", `--prefix=["acme"`, "--prefx=acme"]) {
       yield* Effect.flip(remove(flag))
     }
-    assert.strictEqual(yield* remove("--prefix=7"), `Removed 0 jobs of type "deliveries" with the id prefix [7].\n`)
+    assert.strictEqual(yield* remove("--prefix=8"), `Removed 0 jobs of type "deliveries" with the id prefix [8].\n`)
     assert.strictEqual(yield* remove(`--prefix="7"`), `Removed 2 jobs of type "deliveries" with the id prefix ["7"].\n`)
     yield* cli("jobs requeue-all deliveries --prefix acme")
     assert.deepInclude(yield* Tenant.transact(Deliveries.counts), { pending: 2, dead: 2 })

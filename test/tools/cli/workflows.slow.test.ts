@@ -301,6 +301,10 @@ it.live("the CLI asks before it terminates or forces a resume, and prints the ke
     assert.include(yield* cliFor(filename)("workflows", "unsettled"), `"charge" with the key ${keys[0]}`)
     assert.include((yield* Effect.flip(cli("settle", "--yes"))).message, "cannot be settled yet")
     assert.include((yield* Effect.flip(cli("remove", "--yes"))).message, "`workflows settle`")
+    assert.match(
+      yield* cliFor(filename)("workflows", "settle-all", "Flow"),
+      /settles 0 executions. It skips 1 execution /
+    )
     assert.include(yield* cli("settle", "--force", "--yes"), "settled.")
   }).pipe(application(filename, () => Effect.andThen(Effect.orDie(charge), Effect.fail("sold out"))))
 })

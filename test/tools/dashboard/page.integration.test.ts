@@ -162,7 +162,7 @@ describe("the dashboard in a browser", () => {
         await page.getByRole("link", { name: "1 dead" }).click()
         await button(page, "Remove all").waitFor()
         assert.strictEqual(await page.getByRole("row", { name: /"waits"/ }).count(), 0)
-        await page.getByRole("link", { name: "Show cancelled" }).click()
+        await page.getByRole("link", { name: "cancelled", exact: true }).click()
         await page.getByRole("row", { name: /"waits".*cancelled/ }).waitFor()
       })
       assert.isTrue((yield* Letters.awaitEnd("waits")).isCancelled)

@@ -120,6 +120,7 @@ describe("permissions in a browser", () => {
         await button(page, /^Remove/).click()
         assert.deepStrictEqual(await offered(page), ["Remove …"])
         assert.strictEqual(await page.getByText("read only").count(), 0)
+        await page.getByRole("dialog").locator("[type=submit]:enabled").waitFor()
         allowed.delete("jobs.remove")
         await confirm(page)
         const refusal = await page.getByRole("dialog").getByRole("alert").innerText()

@@ -253,8 +253,12 @@ browserTest(
       await terminate.waitFor({ state: "detached" })
     })
     yield* untilStatus("Sale", hanging, "interrupted")
-    yield* navigate("workflows")
+    yield* navigate("workflows?workflow=Sale")
     yield* browse(async () => {
+      await page.getByRole("button", { name: "Settle all …" }).click()
+      await page.getByRole("dialog").getByText(/settles 0 executions. It skips 1 execution /).waitFor()
+      assert.isTrue(await page.getByRole("dialog").getByRole("button", { name: "Settle all" }).isDisabled())
+      await page.keyboard.press("Escape")
       const list = page.getByRole("group", { name: "Unsettled executions" })
       await list.getByText(keys.get("hanging")!).waitFor()
       await list.getByRole("link").click()

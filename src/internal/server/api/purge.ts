@@ -90,6 +90,10 @@ const makeScans = Effect.fnUntraced(function*(tx: Attempt, name: string, prefix:
   )
 })
 
+/** Returns whether a purge would find a server. */
+export const hasServers = (tx: Attempt, name: string, prefix: Tuple.Tuple): Effect.Effect<boolean> =>
+  Effect.map(makeScans(tx, name, prefix), (scans) => scans.length > 0)
+
 /** Reads the next group of tuids, and the rest of the scan if there is one. Skips the other rows of each server. */
 const readGroup = Effect.fnUntraced(function*(tx: Attempt, { begin, end, parent }: Scan) {
   const tuids: Array<Tuple.Tuple> = []

@@ -41,6 +41,14 @@ export const nestedSubtree = (elements: ReadonlyArray<Element>, parent: Uint8Arr
   // The last byte terminates the nested tuple.
   subtree(packTuple([elements], parent).slice(0, -1))
 
+/**
+ * Returns the range of keys under `parent` whose next element is a string that starts with `text`. With `elements`, that
+ * element is a nested tuple, in which such a string follows `elements`.
+ */
+export const stringSubtree = (text: string, parent: Uint8Array, elements?: ReadonlyArray<Element>): KeyRange =>
+  // The last bytes terminate the string and the nested tuple.
+  subtree(elements ? packTuple([[...elements, text]], parent).slice(0, -2) : packTuple([text], parent).slice(0, -1))
+
 /** Returns whether `key` starts with the bytes of `prefix`. Use `inSubtree` if the prefix is a packed tuple. */
 const hasRawPrefix = (key: Uint8Array, prefix: Uint8Array): boolean => {
   if (key.length < prefix.length) return false

@@ -37,6 +37,13 @@ const outboxRequeueFor = (type: Tuple.Element): Bulk.ChangeJob | undefined => {
   return owner && ((jobScope, id, row) => requeueAction(jobScope, owner.name, owner.tag, String(id), row))
 }
 
+/** The order of the ids of durable actions is not the order in which their server has requested them. */
+export const refuseStartOfActions = (type: Tuple.Element, startsWith: string | undefined) =>
+  startsWith === undefined || parseActionJobType(type) === undefined ? Effect.void : refusedByTarget(
+    "startsWith",
+    say`cannot select durable actions, which would then run out of order. Use ${command("durableActions.requeueAll")}`
+  )
+
 /** Dead durable actions have their own requeue, which keeps the order of each server's actions. */
 export const requeueAllJobs = (type: Tuple.Element, options: NonNullable<Parameters<typeof Bulk.requeueAll>[1]>) => {
   const owner = parseActionJobType(type)

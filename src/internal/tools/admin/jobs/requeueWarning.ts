@@ -6,10 +6,8 @@
  */
 import * as Effect from "effect/Effect"
 import * as Number from "effect/Number"
-import type * as Tuple from "../../../../Tuple.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import type { State } from "../../../jobs/definition/layout.ts"
-import { type JobTypeModel, withJobScope } from "../../../jobs/definition/model.ts"
+import { type JobScope, type JobTypeModel, withJobScope } from "../../../jobs/definition/model.ts"
 import { isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import { countCancelled, hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
@@ -19,7 +17,9 @@ import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { formatDuration, plural } from "../display/format.ts"
 import { command, join, say } from "../display/wording.ts"
+import { nothingSelected, search } from "../operation/operation.ts"
 import { formatBound, mayLeaveSome } from "./confirmed.ts"
+import { formatExamples, type Selection as JobSelection, surveyJobs } from "./survey.ts"
 
 type Noun = "job" | "durable action"
 
@@ -29,27 +29,30 @@ export const RISK =
 
 const atLeast = (isExact: boolean): string => isExact ? "" : "at least "
 
+/** A cancel unlinks a job from its dependents, so they cannot be named afterwards. */
+const OF_DEPENDENTS = " Any jobs that were cancelled with it, because they depend on it, stay cancelled. " +
+  "Requeue each of them after this job."
+
 /** Returns no text for a job that has not ended, since its attempts continue anyway. */
 export const warnOfOne = (noun: Noun, row: StoredJobRow, nowMillis: number): string | undefined =>
   hasEnded(row.state)
-    ? `This requeues 1 ${noun}, which is ${formatDuration(nowMillis - row.addedAt)} old. ${RISK}`
+    ? `This requeues 1 ${noun}, which is ${formatDuration(nowMillis - row.addedAt)} old. ${RISK}${
+      hasEndedCancelled(row) ? OF_DEPENDENTS : ""
+    }`
     : undefined
 
-interface Selection {
-  readonly prefix?: Tuple.Tuple | undefined
-  readonly state?: State | undefined
+interface Selection extends JobSelection {
   readonly force?: boolean | undefined
-  readonly asOf?: number | undefined
 }
 
 /**
  * Reads a page of the selected jobs, and returns the ages of those that a requeue takes, and the number that it skips
- * because they have been dead too long. Without a prefix, the page has the jobs that ended first.
+ * because they have been dead too long. Without a filter on ids, the page has the jobs that ended first.
  */
 const readSample = Effect.fnUntraced(function*(model: JobTypeModel, selection: Selection, limit: number) {
-  const { force, prefix, state = "dead" } = selection
+  const { force, prefix, startsWith, state = "dead" } = selection
   const tx = yield* CurrentAttempt
-  const page = yield* Listing.readPage(model, { state, prefix, limit })
+  const page = yield* Listing.readPage(model, { state, prefix, startsWith, limit })
   const rows = page.rows.map(({ row }) => row)
   const isSkipped = (row: StoredJobRow) => !force && isDeadTooLong({ model, tx }, row)
   const candidates = rows.filter((row) => !hasEndedCancelled(row))
@@ -60,70 +63,95 @@ const readSample = Effect.fnUntraced(function*(model: JobTypeModel, selection: S
     cancelled: rows.length - candidates.length,
     others: page.rows.filter(({ row }) => !hasEndedCancelled(row) && !isSkipped(row)),
     hasReadAll,
-    hasAllSkipped: hasReadAll || force === true || (prefix === undefined && !rows.every(isSkipped))
+    hasAllSkipped: hasReadAll || force === true || (!Listing.filtersIds(selection) && !rows.every(isSkipped))
   }
 })
+
+const describeTooOld = (noun: Noun, count: number, isExact: boolean): string | undefined => {
+  const others = noun === "job" ? "" : ", with all other dead actions of the same servers"
+  const jobs = `${atLeast(isExact)}${plural(count, noun)}`
+  return count === 0 ? undefined : `${jobs} that ${count === 1 ? "has" : "have"} been dead for over 30 days${others}`
+}
+
+const describeCancelled = (count: number, isExact: boolean): string | undefined =>
+  count === 0 ? undefined : `${atLeast(isExact)}${plural(count, "cancelled job")}`
 
 /** Reads at most one page of jobs, which the types share. `skipped` describes what a requeue skips, if anything. */
 const readSamples = Effect.fnUntraced(function*(noun: Noun, models: ReadonlyArray<JobTypeModel>, selection: Selection) {
   const limit = Math.ceil(Listing.PAGE_LIMIT / models.length)
   const samples = yield* allReads(models.map((model) => readSample(model, selection, limit)))
   const tooOld = Number.sumAll(samples.map(({ skipped }) => skipped))
-  const count = `${atLeast(samples.every(({ hasAllSkipped }) => hasAllSkipped))}${plural(tooOld, noun)}`
-  const others = noun === "job" ? "" : ", with all other dead actions of the same servers"
   return {
     ages: samples.flatMap(({ ages }) => ages),
     hasReadAll: samples.every(({ hasReadAll }) => hasReadAll),
     tooOld,
     samples,
-    skipped: tooOld === 0
-      ? undefined
-      : `${count} that ${tooOld === 1 ? "has" : "have"} been dead for over 30 days${others}`
+    skipped: describeTooOld(noun, tooOld, samples.every(({ hasAllSkipped }) => hasAllSkipped))
   }
 })
 
 type Sample = Effect.Success<ReturnType<typeof readSample>>
 
-/** Describes the cancelled jobs of a selection, if it has any. Those with a prefix have no counter. */
+/** Describes the cancelled jobs of a selection, if it has any. Those with a filter on ids have no counter. */
 const countSkippedCancelled = Effect.fnUntraced(function*(
   models: ReadonlyArray<JobTypeModel>,
   samples: ReadonlyArray<Sample>,
-  { prefix, state = "dead" }: Selection
+  { state = "dead", ...ids }: Selection
 ) {
-  const counts = prefix === undefined && state === "dead"
+  const counts = !Listing.filtersIds(ids) && state === "dead"
     ? yield* allReads(models.map((model) => withJobScope(model, countCancelled)))
     : samples.map(({ cancelled }) => cancelled)
-  const count = Number.sumAll(counts)
-  const isExact = prefix === undefined || samples.every(({ hasReadAll }) => hasReadAll)
-  return count === 0 ? undefined : `${atLeast(isExact)}${plural(count, "cancelled job")}`
+  const isExact = !Listing.filtersIds(ids) || samples.every(({ hasReadAll }) => hasReadAll)
+  return describeCancelled(Number.sumAll(counts), isExact)
 })
+
+const formatSkips = (...groups: ReadonlyArray<string | undefined>): string =>
+  groups.map((group) => group === undefined ? "" : ` It skips ${group}.`).join("")
+
+const nothingToRequeue = (noun: Noun, skips: string) =>
+  nothingSelected(`Nothing matches, so this requeues 0 ${noun}s.${skips}`)
+
+const formatWarning = (count: string, ages: ReadonlyArray<number>, hasReadAll: boolean, skips: string): string =>
+  `This requeues ${count}. The oldest is ${atLeast(hasReadAll)}${
+    formatDuration(Math.max(...ages))
+  } old.${skips} ${RISK}`
+
+/** The warning for a selection of which the counters and the first page say too little. */
+const searchForAll = (noun: Noun, models: ReadonlyArray<JobTypeModel>, selection: Selection) =>
+  search(Effect.fnUntraced(function*(onProgress) {
+    const whySkipped = (jobScope: JobScope, row: StoredJobRow) => {
+      if (hasEndedCancelled(row)) return "cancelled"
+      return !selection.force && isDeadTooLong(jobScope, row) ? "tooOld" : undefined
+    }
+    const survey = yield* surveyJobs(models, selection, whySkipped, onProgress)
+    const { hasReadAll, jobs, skipped } = survey
+    const tooOld = skipped.get("tooOld") ?? 0
+    const skips = formatSkips(
+      describeTooOld(noun, tooOld, hasReadAll),
+      describeCancelled(skipped.get("cancelled") ?? 0, hasReadAll)
+    )
+    if (jobs.length === 0) return nothingToRequeue(noun, skips)
+    const bound = formatBound({ isLower: !hasReadAll, isUpper: noun === "durable action" && tooOld > 0 })
+    const count = `${bound}${plural(jobs.length, noun)}${formatExamples(survey, selection)}`
+    return formatWarning(count, jobs.map(({ ageMillis }) => ageMillis), hasReadAll, skips)
+  }))
 
 export const warnOfAll = Effect.fnUntraced(function*(
   noun: Noun,
   models: ReadonlyArray<JobTypeModel>,
   selection: Selection
 ) {
-  const { prefix, state = "dead" } = selection
+  const { state = "dead" } = selection
   // The requeue itself refuses the other states.
   if (!hasEnded(state)) return undefined
+  if (Listing.filtersIds(selection)) return searchForAll(noun, models, { ...selection, state })
   const { ages, hasReadAll, samples, skipped, tooOld } = yield* readSamples(noun, models, selection)
-  const cancelled = yield* countSkippedCancelled(models, samples, selection)
-  const skips = [skipped, cancelled].map((text) => text === undefined ? "" : ` It skips ${text}.`).join("")
-  if (ages.length === 0) {
-    const subject = prefix === undefined ? "type" : "prefix"
-    return hasReadAll
-      ? `This requeues 0 ${noun}s.${skips}`
-      : `This ${subject} has too many ${noun}s to tell how many this requeues, or how old they are.${skips} ${RISK}`
-  }
-  const count = prefix === undefined
-    ? Number.sumAll((yield* allReads(models.map(Listing.counts))).map((counts) => counts[state])) - tooOld
-    : ages.length
-  const bound = formatBound({
-    isLower: !hasReadAll && prefix !== undefined,
-    isUpper: (noun === "durable action" && tooOld > 0) || (yield* mayLeaveSome(models, state, selection.asOf))
-  })
-  return `This requeues ${bound}${plural(count, noun)}. ` +
-    `The oldest is ${atLeast(hasReadAll)}${formatDuration(Math.max(...ages))} old.${skips} ${RISK}`
+  if (ages.length === 0 && !hasReadAll) return searchForAll(noun, models, { ...selection, state })
+  const skips = formatSkips(skipped, yield* countSkippedCancelled(models, samples, selection))
+  if (ages.length === 0) return nothingToRequeue(noun, skips)
+  const count = Number.sumAll((yield* allReads(models.map(Listing.counts))).map((counts) => counts[state])) - tooOld
+  const isUpper = (noun === "durable action" && tooOld > 0) || (yield* mayLeaveSome(models, state, selection.asOf))
+  return formatWarning(`${formatBound({ isUpper })}${plural(count, noun)}`, ages, hasReadAll, skips)
 })
 
 /** Says which jobs a `requeueAll` has left, and why. */

@@ -66,10 +66,16 @@ export interface JobDetail extends JobRow {
  * @stability unstable
  */
 export interface JobListOptions extends Omit<Listing.ListOptions, "snapshot">, ReadOptions {
-  /** Reverses the order. Without a `prefix`, dead and finished jobs are then listed newest first. Default: `false`. */
+  /** Reverses the order. Without a filter on ids, dead and finished jobs are then listed newest first. Default: `false`. */
   readonly reverse?: boolean | undefined
   /** Leaves out the cancelled jobs, so a page can be short or empty and still have a `cursor`. Default: `false`. */
   readonly withoutCancelled?: boolean | undefined
+  /**
+   * Leaves out all other jobs in the same way. Pass it with the `state` `"dead"`, so that fewer are read. Default: `false`.
+   *
+   * @since 0.2.0
+   */
+  readonly onlyCancelled?: boolean | undefined
 }
 
 /** Describes a server together with the tag of one of its messages or actions. */

@@ -122,6 +122,9 @@ export const failNotAmong = (kind: NameNotFound["kind"], name: Tuple.Element, na
   return Effect.fail(new NameNotFound({ kind, missing, suggestions }))
 }
 
+export const isJobTypeStored = (tx: Attempt, type: Tuple.Element): Effect.Effect<boolean> =>
+  isStored(tx, type, JobType.prefix(tx.prefix, []))
+
 /** Fails unless the job type exists: a job was added, a worker or a schedule was started, or a setting was changed. */
 export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "job type", type, JobType.prefix(tx.prefix, []))

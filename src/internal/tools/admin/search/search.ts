@@ -47,9 +47,11 @@ export interface SearchResult {
   readonly isTruncated: boolean
   /**
    * The lists in which to look for the jobs that `limit` has cut off. Unlike a search, a list has pages and can select a
-   * state. `prefix` is `undefined` if the ids are not arrays, because a list cannot select those by their start.
+   * state. The list selects ids that are arrays with `prefix`, and ids that are strings with `startsWith`.
    */
-  readonly jobLists: ReadonlyArray<{ readonly type: ElementRow; readonly prefix: ElementRow | undefined }>
+  readonly jobLists: ReadonlyArray<
+    { readonly type: ElementRow; readonly prefix: ElementRow | undefined; readonly startsWith?: string }
+  >
 }
 
 type Match = SearchResult["items"][number]
@@ -182,11 +184,13 @@ const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
 /** Returns the list that has a job which was found for `id`. The prefix is the job's own, because `id` can end within an element. */
 const toJobLists = (id: Tuple.Element, { element, match }: Found): SearchResult["jobLists"] => {
   if (match._tag !== "Job") return []
+  if (typeof id === "string" && id !== "") return [{ type: match.type, prefix: undefined, startsWith: id }]
   const hasPrefix = Array.isArray(id) && id.length > 0 && Array.isArray(element)
   return [{ type: match.type, prefix: hasPrefix ? toElementRow(element.slice(0, id.length)) : undefined }]
 }
 
-const isSameList = (a: JobList, b: JobList): boolean => a.type.text === b.type.text && a.prefix?.text === b.prefix?.text
+const isSameList = (a: JobList, b: JobList): boolean =>
+  a.type.text === b.type.text && a.prefix?.text === b.prefix?.text && a.startsWith === b.startsWith
 
 /** `transact` runs each read, in the caller's transaction or in one of its own. */
 export const findMatches = Effect.fnUntraced(function*<E, R>(

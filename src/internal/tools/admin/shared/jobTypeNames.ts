@@ -7,11 +7,13 @@ import * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { MAX_TYPE_BYTES } from "../../../jobs/definition/model.ts"
 import { parseActionJobType } from "../../../server/features/outbox/storage.ts"
+import { withAttempt } from "../../../store/transaction/service.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
+import { isJobTypeStored } from "../operation/nameLookup.ts"
 
-export const jobType = Input.fromValidator<Tuple.Element>(
+const anyJobType = Input.fromValidator<Tuple.Element>(
   (type) => {
     const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
     if (packed === undefined || Result.isFailure(packed)) return "must be a tuple element"
@@ -22,6 +24,11 @@ export const jobType = Input.fromValidator<Tuple.Element>(
   },
   "element",
   "Job type, such as mail, 7 or [\"mail\",\"de\"]"
+)
+
+export const jobType = Input.matching(
+  anyJobType,
+  (type) => withAttempt((tx) => isJobTypeStored(tx, type))
 )
 
 export interface OfType {

@@ -21,7 +21,7 @@ import { wordingOf } from "../display/publish.ts"
 import { command, flag, say } from "../display/wording.ts"
 import type { NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
-import type { WithProgress } from "../operation/operation.ts"
+import { nothingSelected, search, type Warning, type WithProgress } from "../operation/operation.ts"
 import { operationRefused } from "../operation/refusals.ts"
 import { runTransaction, streamRows } from "../operation/scan.ts"
 import { mayShowKeys, requireWorkflow } from "../shared/workflowLookup.ts"
@@ -208,9 +208,23 @@ export const settleAll = Effect.fnUntraced(function*(input: SettleAllInput) {
   return result as SettleAllResult
 })
 
+const WHY_SKIPPED = "whose work is unfinished or whose requests can still arrive"
+
+/** Counts the executions with a dry run. */
+export const warnOfSettleAll = (input: SettleAllInput): Effect.Effect<Warning> =>
+  Effect.succeed(
+    input.dryRun ? undefined : search(Effect.fnUntraced(function*(show) {
+      const result = yield* settleAll({ ...input, dryRun: true, onProgress: (_, examined = 0) => show(examined) })
+      const skips = result.skipped === 0 ? "" : ` It skips ${plural(result.skipped, "execution")} ${WHY_SKIPPED}.`
+      return result.settled === 0
+        ? nothingSelected(`Nothing matches, so this settles 0 executions.${skips}`, result)
+        : `This settles ${plural(result.settled, "execution")}.${skips}`
+    }))
+  )
+
 export const formatSettleAll = (
   { settled, skipped }: SettleAllResult,
   { dryRun }: Pick<SettleAllOptions, "dryRun">
 ): string =>
   `${dryRun ? "Would settle" : "Settled"} ${plural(settled, "execution")}` +
-  (skipped === 0 ? "." : `, and skipped ${skipped} whose work is unfinished or whose requests can still arrive.`)
+  (skipped === 0 ? "." : `, and skipped ${skipped} ${WHY_SKIPPED}.`)

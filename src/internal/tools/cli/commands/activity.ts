@@ -8,6 +8,8 @@ import * as Admin from "../../../../Admin.ts"
 import * as Tenant from "../../../../Tenant.ts"
 import { formatDuration } from "../../admin/display/format.ts"
 import { parseElementArgument } from "../../admin/display/tupleSyntax.ts"
+import { refuseNumbersForStrings } from "../../admin/operation/typedNumbers.ts"
+import { jobType as jobTypeField } from "../../admin/shared/jobTypeNames.ts"
 import type { ActivityBucket } from "../../admin/tenants/activity.ts"
 import * as Arguments from "../arguments.ts"
 import { inTenant } from "../stores.ts"
@@ -44,8 +46,9 @@ export const activityCommand = Command.make(
   Effect.fnUntraced(function*(options) {
     const { definition, interval = "1 hour", json, type, window } = options
     const jobType = type === undefined ? undefined : parseElementArgument(type)
+    const check = refuseNumbersForStrings({ options: { jobType: jobTypeField } }, { jobType })
     const read = Admin.tenants.activity({ definition, jobType, window: window as never, interval: interval as never })
-    const { buckets } = yield* inTenant(options, Tenant.transact(read))
+    const { buckets } = yield* inTenant(options, Effect.andThen(check, Tenant.transact(read)))
     // Omit the fields that are always 0, except the number of messages.
     const shown = FIELDS.filter(([, field]) => field === "messages" || buckets.some((bucket) => bucket[field] > 0))
     const cells = (row: ActivityBucket) =>

@@ -123,26 +123,37 @@ const tryMutation = (mutation: Operation.Mutation, input: unknown) => {
   return Effect.catch(trial, (error) => error === ROLLBACK ? Effect.void : Effect.fail(error as Operation.Failure))
 }
 
-/** Prints the warning of a mutation and asks its question. Returns the input for what the operator has confirmed. */
+/**
+ * Prints the warning of a mutation and asks its question. Returns the input for what the operator has confirmed. If there is
+ * nothing to confirm, it returns `nothing` instead. The mutation must not run then, because it would change what has arrived since.
+ */
 const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, given: object, { yes }: Flags) {
   const canDecline = !yes && (yield* CurrentOutput).input !== undefined
-  const { input, question, warning } = yield* Tenant.transact(Effect.gen(function*() {
+  const { input, question, warning: begun } = yield* Tenant.transact(Effect.gen(function*() {
     const input = { ...given, ...canDecline && (yield* Operation.readPinned(mutation, given)) }
     const warning = mutation.warn && (yield* mutation.warn(input))
     const question = yes ? undefined : mutation.confirm?.(input)
     return { input, warning, question: Effect.isEffect(question) ? yield* question : question }
   }))
   if (question !== undefined && mutation.ownsTransactions !== true) yield* tryMutation(mutation, input)
-  if (warning !== undefined) yield* writeNote(warning)
-  if (question !== undefined || (warning !== undefined && canDecline)) yield* confirm(question ?? "Continue?")
-  return input
+  const warning = yield* withProgress((bar) => Operation.completeWarning(begun, bar.show))
+  const asks = question !== undefined || (warning !== undefined && canDecline)
+  if (asks && typeof warning === "object") return { nothing: warning }
+  if (warning !== undefined) yield* writeNote(typeof warning === "object" ? warning.text : warning)
+  if (asks) yield* confirm(question ?? "Continue?")
+  return { input }
 })
 
 export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mutation, given: any, flags: Flags) {
-  const input = (mutation.confirm ?? mutation.warn) === undefined ? given : yield* askFirst(mutation, given, flags)
+  const printResult = (result: unknown, message: string) =>
+    flags.json ? writeJson({ result: result ?? null, message }) : writeLine(message)
+  const { input, nothing } = (mutation.confirm ?? mutation.warn) === undefined
+    ? { input: given, nothing: undefined }
+    : yield* askFirst(mutation, given, flags)
+  if (nothing !== undefined) return yield* printResult(nothing.output, nothing.text)
   const result = yield* withProgress((bar) => runMutation(mutation, input, localOperator("cli"), bar.show))
   const { message } = yield* Operation.reportOf(mutation, result, input)
-  yield* flags.json ? writeJson({ result: result ?? null, message }) : writeLine(message)
+  yield* printResult(result, message)
 })
 
 const print = (operation: Operation.Any, input: unknown, flags: Flags): Printed => {
@@ -193,7 +204,7 @@ const toCommand = (operation: Operation.Any, customView: View | undefined) => {
     const rowLimit = limit ?? input.limit
     const flags = { json, yes, limit: all ? Infinity : rowLimit }
     const printed = Effect.flatMap(
-      operation.resolve ? Tenant.transact(operation.resolve(input)) : Effect.succeed(input),
+      Operation.resolveTyped(operation, input),
       (resolved) => customView === undefined ? print(operation, resolved, flags) : customView.print(resolved, flags)
     )
     yield* inSelectedTenants(selection, printed, { narrowing: many?.narrow?.(flags) })

@@ -69,8 +69,9 @@ const search = view(
       yield* json ? writeJson(item) : writeLine(formatTitle(item))
     }
     if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id, from its start.")
-    for (const { prefix, type } of jobLists) {
-      const filter = prefix === undefined ? "" : ` --prefix ${quoteArgument(prefix.text)}`
+    for (const { prefix, startsWith, type } of jobLists) {
+      const filter = (prefix === undefined ? "" : ` --prefix ${quoteArgument(prefix.text)}`) +
+        (startsWith === undefined ? "" : ` --starts-with=${quoteArgument(startsWith)}`)
       yield* writeNote(
         `For more jobs, run \`jobs list ${quoteArgument(type.text)}${filter}\`, which also takes --state.`
       )

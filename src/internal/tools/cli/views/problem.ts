@@ -4,6 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
+import { summarizeError } from "../../admin/display/errorSummary.ts"
 import { formatAge } from "../../admin/display/format.ts"
 import type { Problem } from "../../admin/shared/problem.ts"
 import { type Output, writeLine } from "../terminal/output.ts"
@@ -15,7 +16,9 @@ export const writeProblem = (
   errorLines: number
 ): Effect.Effect<void, never, Output> => {
   const age = startedAt === undefined ? "" : ` for ${formatAge(startedAt, now)}`
-  const details = error?.split("\n", errorLines) ?? []
+  const details = error !== undefined && errorLines === 1
+    ? [summarizeError(error)]
+    : error?.split("\n", errorLines) ?? []
   if (messageId !== undefined) details.push(`Message: ${messageId}`)
   if (job !== undefined) details.push(`Job: ${quoteArgument(job.type.text)} ${quoteArgument(job.id.text)}`)
   details.push(`What to do: ${remedy}`)

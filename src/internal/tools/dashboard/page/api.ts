@@ -19,6 +19,9 @@ const MAX_BACKOFF_MILLIS = 30_000
 /** Ratio of the polling interval to the last response time, so that expensive queries are polled less often. */
 const DELAY_FACTOR = 50
 
+/** The ratio that holds beyond `MAX_SLOW_POLL_MILLIS`, because a search through many pages can take longer than that. */
+const MIN_DELAY_FACTOR = 2
+
 /** A failed request. `status` is 0 if there was no response. */
 export class RequestFailed extends Error {
   readonly status: number
@@ -129,12 +132,40 @@ export const read = <A>(path: string, signal: AbortSignal): Promise<A> => reques
 export interface Polled<A> {
   readonly data: A | undefined
   readonly failed: RequestFailed | undefined
+  /** The number of rows that the search for the first `data` of a list has read without a match. */
+  readonly examined?: number | undefined
+}
+
+/** The fields of a response that is a page of a list. */
+interface ListPage {
+  readonly items?: ReadonlyArray<unknown>
+  readonly cursor?: string
+  readonly scanned?: number
+}
+
+/** A page of a list with a filter can be empty although a later one has matches. This reads on until it has found one. */
+const requestMatches = async <A>(
+  path: string,
+  init: RequestInit,
+  onProgress: (examined: number) => void
+): Promise<A> => {
+  const [name, search] = path.split("?") as [string, string?]
+  let page = await request<A & ListPage>(path, init, TIMEOUT_MILLIS)
+  let examined = 0
+  while (
+    page.items?.length === 0 && page.cursor !== undefined && page.scanned !== undefined && init.body === undefined
+  ) {
+    onProgress(examined += page.scanned)
+    const params = { ...Object.fromEntries(new URLSearchParams(search)), cursor: page.cursor }
+    page = await request<A & ListPage>(queryPath(name, params), init, TIMEOUT_MILLIS)
+  }
+  return examined === 0 ? page : { ...page, scanned: examined + (page.scanned ?? 0) }
 }
 
 /** Polls a path while the tab is visible, and returns the latest data and error. Secret parameters go in `body`. */
 export const usePolled = <A>(path: string | undefined, everyMillis: number = POLL_MILLIS, body?: Params): Polled<A> => {
   const query = JSON.stringify([path, body])
-  const [result, setResult] = useState<{ query: string; data: A | undefined; failed: RequestFailed | undefined }>()
+  const [result, setResult] = useState<Polled<A> & { readonly query: string }>()
   useEffect(() => {
     if (path === undefined) return
     let controller = new AbortController()
@@ -148,10 +179,23 @@ export const usePolled = <A>(path: string | undefined, everyMillis: number = POL
       if (document.hidden) return
       const startedAt = performance.now()
       try {
-        const data = await request<A>(path, { ...body && post(body), signal }, TIMEOUT_MILLIS)
+        const data = await requestMatches<A>(
+          path,
+          { ...body && post(body), signal },
+          (examined) =>
+            setResult((last) =>
+              last?.query === query && last.data !== undefined
+                ? last
+                : { query, data: undefined, failed: undefined, examined }
+            )
+        )
         if (signal.aborted) return
         const elapsed = performance.now() - startedAt
-        delay = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * DELAY_FACTOR))
+        delay = Math.max(
+          everyMillis,
+          elapsed * MIN_DELAY_FACTOR,
+          Math.min(MAX_SLOW_POLL_MILLIS, elapsed * DELAY_FACTOR)
+        )
         setResult({ query, data, failed: undefined })
       } catch (cause) {
         if (signal.aborted) return
@@ -174,7 +218,7 @@ export const usePolled = <A>(path: string | undefined, everyMillis: number = POL
     }
   }, [query])
   const current = result?.query === query ? result : undefined
-  return { data: current?.data, failed: current?.failed }
+  return { data: current?.data, failed: current?.failed, examined: current?.examined }
 }
 
 /** Polls a list or a query of `Admin`. The server rejects a parameter that the operation does not have. */

@@ -166,6 +166,14 @@ export const Countdown = (props: { readonly at: number | undefined; readonly now
     : <RelativeTime at={props.at} now={now} />
 }
 
+/** The time of a next run, both relative and by the clock. */
+export const NextTime = (props: { readonly at: number | undefined; readonly now: number }) => (
+  <>
+    <Countdown {...props} />
+    {props.at !== undefined && <div class="muted">{absoluteTime(props.at)}</div>}
+  </>
+)
+
 export const Age = (props: { readonly at: number | undefined; readonly now: number }) =>
   props.at === undefined
     ? <None />
@@ -257,9 +265,13 @@ export const Button = (props: {
 )
 
 /** The loading message or error that a view shows until it has data. */
-export const Loading = (props: { readonly failed: RequestFailed | undefined }) =>
+export const Loading = (props: Pick<Polled<unknown>, "examined" | "failed">) =>
   props.failed === undefined
-    ? <p class="empty" role="status">Loading …</p>
+    ? (
+      <p class="empty" role="status">
+        Loading …{props.examined !== undefined && ` No match in the first ${exact(props.examined)} rows.`}
+      </p>
+    )
     : <p class="problem" role="alert">
       <AdminText text={props.failed.words} />
     </p>
@@ -271,11 +283,11 @@ export const StaleWarning = (props: { readonly failed: RequestFailed | undefined
     : <p class="problem" role="alert">{props.failed.message} The data shown may be out of date.</p>
 
 /** Renders the data of a query once it has loaded, and the query's error if it has one. */
-export const Loaded = <A extends object>({ children, polled: { data, failed } }: {
+export const Loaded = <A extends object>({ children, polled: { data, examined, failed } }: {
   readonly polled: Polled<A>
   readonly children: (data: A) => ComponentChildren
 }) =>
-  data === undefined ? <Loading failed={failed} /> : (
+  data === undefined ? <Loading failed={failed} examined={examined} /> : (
     <>
       <StaleWarning failed={failed} />
       {children(data)}

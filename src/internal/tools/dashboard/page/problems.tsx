@@ -1,4 +1,5 @@
 // The parts of a problem that the overview, the server list and a server's page all show.
+import { summarizeError } from "../../admin/display/errorSummary.ts"
 import { AdminText, wordsOf } from "./adminText.tsx"
 import { Badge, StoredText } from "./components.tsx"
 import { button, type Controls } from "./controls.ts"
@@ -40,19 +41,17 @@ export const Remedy = ({ problem }: { readonly problem: { readonly _tag?: string
   </p>
 )
 
-const firstLine = (text: string): string => text.trimStart().split("\n", 1)[0]!
-
-/** The first line of an error. It expands to the whole error. */
+/** An error in one line. It expands to the whole error. */
 export const ErrorLine = ({ label, text }: { readonly label: string; readonly text: string }) => (
   <details class="error-line">
-    <summary>{firstLine(text)}</summary>
+    <summary>{summarizeError(text)}</summary>
     <StoredText label={label} text={text} />
   </details>
 )
 
 /** An error with its stack. */
 export const ErrorBlock = ({ label, text }: { readonly label: string; readonly text: string }) => {
-  const line = firstLine(text)
+  const line = text.trimStart().split("\n", 1)[0]!
   return (
     <pre class="stored error-block" tabIndex={0} role="group" aria-label={label}>
       <strong>{line}</strong>{text.trimStart().slice(line.length)}

@@ -7,10 +7,14 @@ import { mutate } from "./api.ts"
 const Warning = ({ body, set }: { readonly body: MutationBody; readonly set: (fields: {}) => void }) => {
   const [text, setText] = useState("Finding what would change …")
   useEffect(() => {
-    mutate({ ...body, warn: true }).then(({ message, pinned = {} }) => {
+    // A count can take long, and ends with its dialog.
+    const closed = new AbortController()
+    const showProgress = (progress: string) => progress !== "" && setText(progress)
+    mutate({ ...body, warn: true }, showProgress, closed.signal).then(({ isEmpty, message, pinned = {} }) => {
       setText(message)
-      set(pinned)
+      if (!isEmpty) set(pinned)
     }, ({ message }: Error) => setText(message))
+    return () => closed.abort()
   }, [])
   return text === "" ? null : (
     <p role="status" aria-label="Warning">
@@ -19,7 +23,7 @@ const Warning = ({ body, set }: { readonly body: MutationBody; readonly set: (fi
   )
 }
 
-/** The properties of a button whose dialog cannot be confirmed before it shows the mutation's warning. */
+/** The properties of a button whose dialog cannot be confirmed before it shows the mutation's warning, or if nothing would change. */
 export const withWarning = <const Body extends MutationBody>(body: OnlyFieldsOf<Body["operation"], Body>) => ({
   body,
   form: (set: (fields: {}) => void) => <Warning body={body} set={set} />

@@ -11,6 +11,7 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import { getIndexKeys, ServerCount } from "../../../queue/readyIndex.ts"
 import * as Input from "../../admin/operation/input.ts"
 import { runTransaction } from "../../admin/operation/scan.ts"
+import { refuseNumbersForStrings } from "../../admin/operation/typedNumbers.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
 import { type Endpoint, type Params, query, type RunContext } from "../api/endpoint.ts"
 import { readListPage } from "../api/operations.ts"
@@ -37,17 +38,19 @@ const countServers = (definitions: ReadonlyArray<string>) =>
   })
 
 const readPage = Effect.fnUntraced(function*(params: Params, context: RunContext) {
-  const { cursor, definition, prefix, problem, stuck } = params
+  const { cursor, definition, prefix, problem, startsWith, stuck } = params
   const { names: definitions } = yield* context.samples.names
   const { list } = serverOperations
   const input = yield* Input.decodeCall(list, [{
     definition,
     prefix: parsePrefix(prefix),
+    startsWith,
     problem,
     stuck: stuck === "1"
   }])
+  yield* refuseNumbersForStrings(list, input)
   const page = yield* readListPage(list, input as never, { limit: MAX_SERVERS, cursor }, context)
-  const isFiltered = parsePrefix(prefix) !== undefined || stuck === "1" || problem !== undefined
+  const isFiltered = (parsePrefix(prefix) ?? startsWith) !== undefined || stuck === "1" || problem !== undefined
   const hasPages = cursor !== undefined || page.cursor !== undefined
   const total = hasPages && !isFiltered
     ? yield* countServers(definition === undefined ? definitions : [definition])

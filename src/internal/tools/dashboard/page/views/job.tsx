@@ -6,10 +6,10 @@ import { useOperation } from "../api.ts"
 import {
   Alert,
   Card,
-  Countdown,
   Fact,
   Facts,
   Loading,
+  NextTime,
   Page,
   RelativeTime,
   StaleWarning,
@@ -17,7 +17,7 @@ import {
 } from "../components.tsx"
 import { exact, plural, storedValue } from "../format.ts"
 import { jobTypeName, ServerLink, toJobRef } from "../links.tsx"
-import { ErrorBlock } from "../problems.tsx"
+import { ErrorBlock, ErrorLine } from "../problems.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 import { JobButtons } from "./jobButtons.tsx"
 import { StateBadge } from "./jobTypes.tsx"
@@ -74,7 +74,7 @@ export const Job = ({ route: { params } }: ViewProps) => {
       }
     >
       <StaleWarning failed={failed} />
-      {job.error === "" || isCancelled ?
+      {job.error === "" || (isCancelled && state === "dead") ?
         null :
         (
           <Alert
@@ -104,7 +104,9 @@ const Summary = (
         <RelativeTime at={job.addedAt} now={now} />
       </Fact>
       <Fact name="Due">
-        <Countdown at={job.scheduledAt} now={now} />
+        {job.state === "pending"
+          ? <NextTime at={job.scheduledAt} now={now} />
+          : <RelativeTime at={job.scheduledAt} now={now} />}
       </Fact>
       <Fact name="Ended">
         <RelativeTime at={job.endedAt} now={now} />
@@ -115,7 +117,11 @@ const Summary = (
           <span class="mono">{job.concurrencyKey.text}</span>
         </Fact>
       )}
-      {job.isCancelled && job.state === "dead" && <Fact name="Reason" wide>{job.error}</Fact>}
+      {job.isCancelled && job.state === "dead" && (
+        <Fact name="Reason" wide>
+          <ErrorLine label="Reason" text={job.error} />
+        </Fact>
+      )}
       {job.waitsFor && (
         <Fact name="Waits for" wide>
           <AdminText text={wordsOf(job.waitsFor, "message")} />

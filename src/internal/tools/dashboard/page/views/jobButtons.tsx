@@ -45,7 +45,7 @@ export const JobButtons = ({ asOf, isCancelled, job: { id, type }, large = false
           {...shared}
           verb="Cancel job"
           question={`Cancel ${subject}?`}
-          body={{ operation: "jobs.cancel", ...seen }}
+          {...withWarning({ operation: "jobs.cancel", ...seen })}
         >
           <code>{name}</code>{" "}
           {state === "running" ? "will be told to stop" : "will not run"}, and keeps its data. Nothing that it has done
@@ -59,7 +59,7 @@ export const JobButtons = ({ asOf, isCancelled, job: { id, type }, large = false
         question={`Remove ${subject}?`}
         successText={`Removed ${subject}.`}
         onSuccess={onRemoved}
-        body={{ operation: "jobs.remove", ...seen }}
+        {...withWarning({ operation: "jobs.remove", ...seen })}
       >
         <code>{name}</code> will be permanently deleted.{state === "running" ? " Its handler will be interrupted." : ""}
       </MutationButton>

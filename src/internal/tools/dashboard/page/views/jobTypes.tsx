@@ -70,7 +70,11 @@ export const JobTypes = ({ types }: { readonly types: ReadonlyArray<JobTypeRow> 
               durable action{type.action.waiting > 0 ? `, ${exact(type.action.waiting)} waiting` : ""}
             </Badge>
           )}
-          {type.cancelled !== undefined && <Badge tone="plain">{exact(type.cancelled)} cancelled</Badge>}
+          {type.cancelled !== undefined && (
+            <a class="subtle" href={routeUrl("jobs", { type: type.type.text, state: "cancelled" })}>
+              <Badge tone="plain">{exact(type.cancelled)} cancelled</Badge>
+            </a>
+          )}
         </span>,
         ...COLUMNS.map(([name, state]) => (
           <a

@@ -1,9 +1,9 @@
-// The jobs view: jobs by type, state and id prefix, with controls to cancel, requeue, remove and pause them.
-import { useLayoutEffect, useState } from "preact/hooks"
+// The jobs view: jobs by type, state and id, with controls to cancel, requeue, remove and pause them.
 import type { JobState } from "../../../../../Jobs.ts"
 import type { Responses } from "../../api/types.ts"
 import { type Row, useOperation } from "../api.ts"
-import { Card, Loaded, None, Page, Pager, RelativeTime, Table } from "../components.tsx"
+import { Card, Loaded, NextTime, None, Page, Pager, RelativeTime, Table } from "../components.tsx"
+import { FilterField, useTyped } from "../filterField.tsx"
 import { exact } from "../format.ts"
 import { actionDefinition, jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
@@ -44,94 +44,87 @@ export const Jobs = ({ route: { params } }: ViewProps) => {
 
 const MAX_JOBS = 50
 
+/** A cancelled job is stored as a dead one. It has its own tab, because thousands would bury the job that has failed. */
+type Tab = JobState | "cancelled"
+
+const TABS: ReadonlyArray<Tab> = [...STATES, "cancelled"]
+
+const toStateOptions = <State extends JobState | undefined>(tab: State | "cancelled") =>
+  tab === "cancelled" ? { state: "dead" as const, onlyCancelled: true } : { state: tab }
+
 /** What selects the jobs, both of the list and of the buttons that change all of them. */
-type Filter = Readonly<{ type: string; state: JobState | undefined; prefix: string | undefined }>
+type Filter = Readonly<
+  { type: string; state: Tab | undefined; prefix: string | undefined; startsWith: string | undefined }
+>
 
 const JobsOfType = ({ params, type }: { readonly type: JobTypeRow; readonly params: Route["params"] }) => {
-  const { cursor, prefix = "" } = params
-  const state = STATES.find((candidate) => candidate === params["state"])
-  const filter: Filter = { type: type.type.text, state, prefix: prefix || undefined }
-  const reverse = prefix === "" && (state === "dead" || state === "finished")
-  // Thousands of cancelled jobs would bury the one that has failed.
-  const hasCancelled = state === "dead" && type.cancelled !== undefined
-  const cancelled = state === "dead" ? params["cancelled"] : undefined
-  const withoutCancelled = hasCancelled && cancelled === undefined
-  const polled = useOperation("jobs.list", { ...filter, reverse, withoutCancelled, cursor, limit: MAX_JOBS })
-  const [typed, setTyped] = useState(prefix)
-  useLayoutEffect(() => setTyped(prefix), [prefix])
-  const mayHaveJobs = polled.data !== undefined && (polled.data.items.length > 0 || polled.data.cursor !== undefined)
-  // A prefix that is typed but not applied would make the buttons seem to spare the other jobs.
-  const offersBulk = mayHaveJobs && typed.trim() === prefix.trim()
+  const { cursor, prefix = "", startsWith = "" } = params
+  const tab = TABS.find((candidate) => candidate === params["state"])
+  const filter: Filter = {
+    type: type.type.text,
+    state: tab,
+    prefix: prefix || undefined,
+    startsWith: startsWith || undefined
+  }
+  const reverse = prefix + startsWith === "" && (tab === "dead" || tab === "finished" || tab === "cancelled")
+  const withoutCancelled = tab === "dead" && type.cancelled !== undefined
+  const polled = useOperation("jobs.list", {
+    ...filter,
+    ...toStateOptions(tab),
+    reverse,
+    withoutCancelled,
+    cursor,
+    limit: MAX_JOBS
+  })
+  const [typedPrefix, setTypedPrefix] = useTyped(prefix)
+  const [typedStart, setTypedStart] = useTyped(startsWith)
+  // A filter that is typed but not applied would make the buttons seem to spare the other jobs.
+  const isApplied = typedPrefix.trim() === prefix.trim() && typedStart === startsWith
+  const offersBulk = polled.data !== undefined && polled.data.items.length > 0 && isApplied
   return (
     <>
-      <PrefixForm filter={filter} text={typed} onInput={setTyped} />
+      <form
+        class="search"
+        role="search"
+        aria-label="Jobs"
+        onSubmit={(event) => {
+          event.preventDefault()
+          navigate("jobs", { ...filter, prefix: typedPrefix.trim(), startsWith: typedStart })
+        }}
+      >
+        <FilterField title="Id prefix" example='acme, or ["acme", 7]' value={typedPrefix} onInput={setTypedPrefix} />
+        <FilterField title="Id starts with" example="acme-" value={typedStart} onInput={setTypedStart} />
+        <button type="submit" class="button primary">Filter</button>
+      </form>
       <Card
         title={`Jobs of ${jobTypeName(filter.type)}`}
         note={reverse ? "Newest first" : undefined}
         actions={
           <>
-            {state !== undefined && offersBulk && <BulkButtons {...filter} state={state} row={type} />}
-            {hasCancelled && (
-              <a
-                class="button plain small"
-                href={routeUrl("jobs", { ...filter, cancelled: withoutCancelled ? "shown" : undefined })}
-              >
-                {withoutCancelled ? "Show cancelled" : "Hide cancelled"}
-              </a>
-            )}
+            {tab !== undefined && offersBulk && <BulkButtons {...filter} state={tab} row={type} />}
             <a class="button plain small" href={routeUrl("keys", { type: filter.type })}>Keys and limits</a>
             <PauseButton type={type} />
           </>
         }
       >
         <nav class="tabs" aria-label="State">
-          {[undefined, ...STATES].map((each) => (
+          {[undefined, ...TABS].map((each) => (
             <a
               key={each ?? "all"}
               href={routeUrl("jobs", { ...filter, state: each })}
-              aria-current={each === state ? "page" : undefined}
+              aria-current={each === tab ? "page" : undefined}
             >
               {each === "pending" ? "pending (due or delayed)" : each ?? "all"}
             </a>
           ))}
         </nav>
         <Loaded polled={polled}>
-          {(data) => <JobList data={data} filter={{ ...filter, cancelled }} cursor={cursor} />}
+          {(data) => <JobList data={data} filter={filter} cursor={cursor} />}
         </Loaded>
       </Card>
     </>
   )
 }
-
-const PrefixForm = ({ filter, onInput, text }: {
-  readonly filter: Filter
-  readonly text: string
-  readonly onInput: (text: string) => void
-}) => (
-  <form
-    class="search"
-    role="search"
-    aria-label="Jobs"
-    onSubmit={(event) => {
-      event.preventDefault()
-      navigate("jobs", { ...filter, prefix: text.trim() })
-    }}
-  >
-    <label class="grow">
-      <span>Id prefix</span>
-      <input
-        type="search"
-        class="mono"
-        placeholder='acme, or ["acme", 7]'
-        value={text}
-        spellcheck={false}
-        autocomplete="off"
-        onInput={(event) => onInput(event.currentTarget.value)}
-      />
-    </label>
-    <button type="submit" class="button primary">Filter</button>
-  </form>
-)
 
 const PauseButton = ({ type: { isPaused, type: { text: type } } }: { readonly type: JobTypeRow }) =>
   isPaused
@@ -160,17 +153,17 @@ const PauseButton = ({ type: { isPaused, type: { text: type } } }: { readonly ty
 
 const JobList = ({ cursor, data, filter }: {
   readonly data: Responses["jobs.list"]
-  readonly filter: Filter & { readonly cancelled: string | undefined }
+  readonly filter: Filter
   readonly cursor: string | undefined
 }) => {
   const noJobs = filter.prefix === undefined
     ? "No jobs."
-    : `No jobs. A prefix matches whole elements of an id that is an array, and 7 differs from "7".`
+    : `No jobs. A prefix matches whole elements of an id that is an array. For an id that is a string, use "Id starts with".`
   return (
     <>
       <Table
         label="Jobs"
-        empty={data.cursor === undefined ? noJobs : "No matches on this page. The next page may have some."}
+        empty={noJobs}
         columns={[
           { title: "Job", grows: true },
           { title: "Key" },
@@ -185,7 +178,9 @@ const JobList = ({ cursor, data, filter }: {
             <JobName key="job" job={job} />,
             <span key="key" class="mono concurrency-key">{job.concurrencyKey?.text ?? <None />}</span>,
             <StateBadge key="state" state={job.state} isCancelled={job.isCancelled} />,
-            <RelativeTime key="ended" at={job.endedAt ?? job.scheduledAt} now={data.now} />,
+            job.state === "pending" && job.scheduledAt > data.now
+              ? <NextTime key="due" at={job.scheduledAt} now={data.now} />
+              : <RelativeTime key="ended" at={job.endedAt ?? job.scheduledAt} now={data.now} />,
             exact(job.attempts),
             <span key="actions" class="actions end">
               <JobButtons
@@ -215,14 +210,18 @@ const JobName = ({ job }: { readonly job: Row<"jobs.list"> }) => (
         of <ServerLink definition={job.action.definition} tuid={job.action.tuid.text} />
       </>
     )}
-    {job.error === "" || job.isCancelled ? null : <ErrorLine label={`Error of ${job.id.text}`} text={job.error} />}
+    {job.error === "" ? null : <ErrorLine label={`Error of ${job.id.text}`} text={job.error} />}
   </>
 )
 
-/** The buttons that requeue or remove the jobs of a filter, on all its pages. `row` counts those of every prefix. */
-const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: JobState; readonly row: JobTypeRow }) => {
+/** The buttons that requeue or remove the jobs of a filter, on all its pages. `row` counts those with any id. */
+const BulkButtons = (
+  { prefix, row, startsWith, state, type }: Filter & { readonly state: Tab; readonly row: JobTypeRow }
+) => {
   const hasCancelled = state === "dead" && row.cancelled !== undefined
-  const jobs = `the ${state} jobs of ${jobTypeName(type)}${prefix === undefined ? "" : ` with the prefix ${prefix}`}`
+  const jobs = `the ${state} jobs of ${jobTypeName(type)}${prefix === undefined ? "" : ` with the prefix ${prefix}`}${
+    startsWith === undefined ? "" : ` that start with ${JSON.stringify(startsWith)}`
+  }`
   const subject = (
     <>
       The present {state} jobs of type <code>{jobTypeName(type)}</code>
@@ -231,10 +230,16 @@ const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: Jo
           {" "}with the id prefix <code>{prefix}</code>
         </>
       )}
+      {startsWith !== undefined && (
+        <>
+          {" "}whose {prefix === undefined ? "id" : "next element"} starts with{" "}
+          <code>{JSON.stringify(startsWith)}</code>
+        </>
+      )}
     </>
   )
   // Each action has its own job type, so a requeue of one type would overtake the dead actions of the others.
-  const definition = state === "dead" && prefix === undefined ? actionDefinition(type) : undefined
+  const definition = state === "dead" && (prefix ?? startsWith) === undefined ? actionDefinition(type) : undefined
   return (
     <>
       {definition !== undefined && (
@@ -252,7 +257,7 @@ const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: Jo
         <MutationButton
           verb="Requeue all"
           question={`Requeue ${jobs}?`}
-          {...withWarning({ operation: "jobs.requeueAll", type, state, prefix })}
+          {...withWarning({ operation: "jobs.requeueAll", type, state, prefix, startsWith })}
         >
           {subject} will return to pending.
         </MutationButton>
@@ -261,7 +266,7 @@ const BulkButtons = ({ prefix, row, state, type }: Filter & { readonly state: Jo
         tone="danger"
         verb="Remove all"
         question={`Remove ${jobs}?`}
-        {...withWarning({ operation: "jobs.removeAll", type, state, prefix })}
+        {...withWarning({ operation: "jobs.removeAll", type, ...toStateOptions(state), prefix, startsWith })}
       >
         {subject} will be permanently deleted.{hasCancelled && " That includes the cancelled ones."}
       </MutationButton>

@@ -109,13 +109,14 @@ export const Search = ({ route: { params } }: ViewProps) => (
             ? "There may be more. Type more of the id, from its start."
             : formatMatches(results.length)}
         >
-          {jobLists.map(({ prefix, type }) => {
-            const url = routeUrl("jobs", { type: type.text, prefix: prefix?.text })
+          {jobLists.map(({ prefix, startsWith, type }) => {
+            const url = routeUrl("jobs", { type: type.text, prefix: prefix?.text, startsWith })
             return (
               <p key={url} class="empty">
                 <a href={url}>
                   List all jobs of <span class="mono">{jobTypeName(type.text)}</span>
                   {prefix && [" with the prefix ", <span key="prefix" class="mono">{prefix.text}</span>]}
+                  {startsWith && [" whose id starts with ", <span key="start" class="mono">{startsWith}</span>]}
                 </a>
               </p>
             )

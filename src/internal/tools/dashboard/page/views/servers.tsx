@@ -1,9 +1,10 @@
-// The paginated list of servers, filtered by definition and tuid prefix.
-import { useLayoutEffect, useRef, useState } from "preact/hooks"
+// The paginated list of servers, filtered by definition, tuid and problem.
+import { useRef } from "preact/hooks"
 import { STUCK_REASONS } from "../../../admin/display/urgency.ts"
 import type { ServersPage } from "../../queries/servers.ts"
 import { queryPath, usePolled } from "../api.ts"
 import { Card, Loaded, Page, Pager } from "../components.tsx"
+import { FilterField, useTyped } from "../filterField.tsx"
 import { exact, plural } from "../format.ts"
 import { problemName } from "../problems.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
@@ -37,9 +38,7 @@ export const Servers = ({ route: { params } }: ViewProps) => {
             <>
               <ServerTable
                 label="Servers"
-                empty={data.cursor === undefined
-                  ? "No servers."
-                  : "No matches on this page. The next page may have some."}
+                empty="No servers."
                 page={data}
                 rows={data.items}
               />
@@ -61,13 +60,10 @@ const Search = ({ definitions, params }: {
   readonly params: Readonly<Record<string, string>>
   readonly definitions: ReadonlyArray<string>
 }) => {
-  const [prefix, setPrefix] = useState(params["prefix"] ?? "")
-  const previousPrefix = useRef(params["prefix"])
-  useLayoutEffect(() => {
-    if (previousPrefix.current !== params["prefix"]) setPrefix(params["prefix"] ?? "")
-    previousPrefix.current = params["prefix"]
-  }, [params["prefix"]])
-  const change = (fields: Record<string, string | undefined>) => navigate("servers", { ...params, prefix, ...fields })
+  const [prefix, setPrefix] = useTyped(params["prefix"])
+  const [startsWith, setStartsWith] = useTyped(params["startsWith"])
+  const change = (fields: Record<string, string | undefined>) =>
+    navigate("servers", { ...params, prefix, startsWith, ...fields })
   const names = params["definition"] === undefined || definitions.includes(params["definition"])
     ? definitions
     : [params["definition"], ...definitions]
@@ -91,18 +87,8 @@ const Search = ({ definitions, params }: {
           {names.map((name) => <option key={name} value={name}>{name}</option>)}
         </select>
       </label>
-      <label class="grow">
-        <span>Tuid prefix</span>
-        <input
-          type="search"
-          class="mono"
-          placeholder='["cart", 7]'
-          value={prefix}
-          spellcheck={false}
-          autocomplete="off"
-          onInput={(event) => setPrefix(event.currentTarget.value)}
-        />
-      </label>
+      <FilterField title="Tuid prefix" example='["cart", 7]' value={prefix} onInput={setPrefix} />
+      <FilterField title="Tuid starts with" example="acme-" value={startsWith} onInput={setStartsWith} />
       <label>
         <span>Problem</span>
         <select value={params["problem"] ?? ""} onChange={(event) => change({ problem: event.currentTarget.value })}>

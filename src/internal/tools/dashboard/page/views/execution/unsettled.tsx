@@ -6,6 +6,7 @@ import { executionName, titleOf } from "../../executionName.ts"
 import { jobUrl } from "../../links.tsx"
 import { MutationButton } from "../../mutationButton.tsx"
 import { type Route, routeUrl } from "../../route.ts"
+import { withWarning } from "../../warning.tsx"
 import { changing, type ExecutionPage } from "./shared.ts"
 
 type Unsettled = ExecutionPage["unsettled"] & {}
@@ -123,7 +124,7 @@ export const UnsettledExecutions = ({ params }: { readonly params: Route["params
       tone="danger"
       verb="Settle all"
       question={`Have you settled all listed executions of ${workflow} by hand?`}
-      body={{ operation: "workflows.settleAll", workflow, listedBefore: new Date(data.now).toJSON() }}
+      {...withWarning({ operation: "workflows.settleAll", workflow, listedBefore: new Date(data.now).toJSON() })}
       reportPrefix={`${workflow}: `}
     >
       {WARNING} It covers all pages of the list, and skips an execution whose work is unfinished.

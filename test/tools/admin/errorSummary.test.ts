@@ -1,0 +1,17 @@
+import { assert, it } from "@effect/vitest"
+import { Cause, Effect } from "effect"
+import { formatCause } from "../../../src/internal/base/diagnostics/formatError.ts"
+import { summarizeError } from "../../../src/internal/tools/admin/display/errorSummary.ts"
+
+const summarize = (effect: Effect.Effect<unknown, unknown>) =>
+  Effect.map(Effect.flip(Effect.sandbox(effect)), (cause) => summarizeError(formatCause(cause)))
+
+it.effect("the line of an error has the causes in the place of Effect's wrapper", () =>
+  Effect.gen(function*() {
+    const error = new TypeError("fetch failed", { cause: new Error("ECONNREFUSED $&") })
+    const expected = "TypeError: fetch failed, caused by Error: ECONNREFUSED $&"
+    assert.strictEqual(yield* summarize(Effect.tryPromise(() => Promise.reject(error))), expected)
+    assert.strictEqual(yield* summarize(Effect.try(() => BigInt("x"))), "SyntaxError: Cannot convert x to a BigInt")
+    assert.strictEqual(yield* summarize(Effect.fail(error)), "TypeError: fetch failed")
+    assert.strictEqual(yield* summarize(Effect.fail(new Cause.UnknownError(error, "no mail"))), "UnknownError: no mail")
+  }))
