@@ -28,6 +28,7 @@ export const CONTROLS: Controls = {
   "messages.remove": button("Remove"),
   "messages.retry": button("Retry now"),
   "processes.list": view("Processes"),
+  "schedules.remove": button("Remove"),
   "servers.cancelTimer": button("Cancel timer"),
   "servers.clearDroppedCasts": button("Clear"),
   "servers.durableActions": view("Durable actions"),

@@ -1,7 +1,7 @@
 // The dashboard's view of cron schedules. An operator sees from the last and next occurrence whether each still runs,
-// and can pause, run or reset it.
+// and can pause, run, reset or remove it.
 import { type Row, useOperation } from "../api.ts"
-import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
+import { Badge, Card, Loaded, NextTime, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { UnlessTenantPaused } from "../pauseBanner.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
@@ -35,8 +35,8 @@ export const Schedules = ({ route: { params: { cursor } } }: ViewProps) => (
                   <code>{row.cron}</code> {row.timeZone}
                 </span>,
                 <RelativeTime key="last" at={row.lastOccurrenceAt} now={now} />,
-                <RelativeTime key="next" at={row.nextOccurrenceAt} now={now} />,
-                <ScheduleState key="state" row={row} now={now} />,
+                <NextTime key="next" at={row.nextOccurrenceAt} now={now} />,
+                <ScheduleState key="state" status={row.status} />,
                 <Buttons key="actions" row={row} />
               ]
             }))}
@@ -48,16 +48,25 @@ export const Schedules = ({ route: { params: { cursor } } }: ViewProps) => (
   </Page>
 )
 
-/** Time in milliseconds after which a missed occurrence indicates that no process is running the schedule. */
-const OVERDUE_MILLIS = 60_000
+const TONES: Readonly<Record<ScheduleRow["status"], Tone>> = {
+  "paused": "warn",
+  "tenant paused": "warn",
+  "overdue": "bad",
+  "job type paused": "warn",
+  "active": "good"
+}
 
-const ScheduleState = ({ now, row }: { readonly row: ScheduleRow; readonly now: number }) => {
-  if (row.isPaused) return <Badge tone="warn">paused</Badge>
-  const isOverdue = row.nextOccurrenceAt !== undefined && now - row.nextOccurrenceAt > OVERDUE_MILLIS
+const ScheduleState = ({ status }: Pick<ScheduleRow, "status">) => {
+  const badge = <Badge tone={TONES[status]}>{status}</Badge>
+  // The row can be older than the banner of a paused tenant.
+  if (status === "active") return <UnlessTenantPaused>{badge}</UnlessTenantPaused>
   return (
-    <UnlessTenantPaused>
-      {isOverdue ? <Badge tone="bad">overdue</Badge> : <Badge tone="good">active</Badge>}
-    </UnlessTenantPaused>
+    <>
+      {badge}
+      {status === "overdue" && (
+        <div class="muted">No process runs it. Start one, or remove the schedule if its code is gone.</div>
+      )}
+    </>
   )
 }
 
@@ -90,6 +99,17 @@ const Buttons = ({ row: { isPaused, name, type: { text: type } } }: { readonly r
         {...withWarning({ operation: "schedules.reset", type, name })}
       >
         <code>{name}</code> will restart from the current time. Missed occurrences and requested runs will be dropped.
+      </MutationButton>
+      <MutationButton
+        tone="danger"
+        verb="Remove"
+        object={name}
+        question={`Remove ${subject}?`}
+        body={{ operation: "schedules.remove", type, name }}
+      >
+        <code>{name}</code>{" "}
+        will be deleted with its pause and its requested runs, but its jobs stay. Do this only if its code is gone,
+        because a process that runs the schedule creates it again.
       </MutationButton>
     </span>
   )
