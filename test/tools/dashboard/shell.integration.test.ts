@@ -44,6 +44,9 @@ const button = (page: Page, name: RegExp) => page.locator("#main").getByRole("bu
 
 const confirm = (page: Page) => page.getByRole("dialog").locator("[type=submit]").click()
 
+/** A dialog first requests its warning. */
+const untilConfirmable = (page: Page) => page.getByRole("dialog").locator("[type=submit]:enabled").waitFor()
+
 /** The buttons that open a dialog. */
 const offered = (page: Page) => page.locator("#main button", { hasText: "…" }).allInnerTexts()
 
@@ -77,7 +80,7 @@ describe("dialogs in a browser", () => {
       const other = yield* Layer.build(Layer.fresh(Tenant.layer(["shop", "other"])))
       yield* Effect.andThen(seedJobs(), Effect.provide(seedJobs(), other))
       const { page, site } = yield* openMounted(jobRoute("dies"), () => true)
-      yield* browse(() => button(page, /^Remove/).click())
+      yield* browse(() => button(page, /^Remove/).click().then(() => untilConfirmable(page)))
       site.handle = yield* Effect.provide(toHandler(() => true), other)
       yield* browse(async () => {
         await confirm(page)
@@ -120,7 +123,7 @@ describe("permissions in a browser", () => {
         await button(page, /^Remove/).click()
         assert.deepStrictEqual(await offered(page), ["Remove …"])
         assert.strictEqual(await page.getByText("read only").count(), 0)
-        await page.getByRole("dialog").locator("[type=submit]:enabled").waitFor()
+        await untilConfirmable(page)
         allowed.delete("jobs.remove")
         await confirm(page)
         const refusal = await page.getByRole("dialog").getByRole("alert").innerText()
