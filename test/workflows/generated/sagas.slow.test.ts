@@ -6,9 +6,10 @@ import { assert, describe, it } from "@effect/vitest"
 import { Array, Effect } from "effect"
 import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
+import { GATE_CHILD_SEEDS, generateWithChildren, STYLES } from "./sagas/children.ts"
 import { HOUR } from "./sagas/journal.ts"
 import { generateWithMistake, MISTAKES } from "./sagas/mistakes.ts"
-import { format, GATE_SEEDS, generate, NEW_STEP, nodesOf, REUSED_NAME, type Saga } from "./sagas/program.ts"
+import { format, GATE_SEEDS, generate, NEW_STEP, type Node, nodesOf, REUSED_NAME, type Saga } from "./sagas/program.ts"
 import { runSaga } from "./sagas/run.ts"
 
 /** Asserts that a saga violates nothing, and returns the number of its commits. */
@@ -40,9 +41,23 @@ describe("generated sagas", () => {
     assert.includeMembers(sagas.map(({ suspendsOnFailure }) => suspendsOnFailure), [true, false])
   })
 
+  it("the fixed seeds of the gate call children in every style, and have grandchildren and each grace", () => {
+    const sagas = Array.range(1, GATE_CHILD_SEEDS).map(generateWithChildren)
+    const childrenOf = (node: Node) => nodesOf(node).filter((each) => each.kind === "child")
+    const children = sagas.flatMap(({ root }) => childrenOf(root))
+    assert.sameMembers(Array.dedupe(children.map(({ style }) => style)), [...STYLES])
+    assert.isTrue(children.some((child) => childrenOf(child).length > 1))
+    assert.includeMembers(sagas.map(({ graceMillis }) => graceMillis), [undefined, 0, 500])
+  })
+
   for (const seed of seeds(byTier({ quick: GATE_SEEDS, full: 300 }))) {
     it.live(`an ended saga owes nothing, through cancellations, crashes, bad deploys and an operator's retries (seed ${seed})`, () =>
       verify(generate(seed)))
+  }
+
+  for (const seed of seeds(byTier({ quick: GATE_CHILD_SEEDS, full: 200 }))) {
+    it.live(`no child outlives its parent's fallback or clean-up, through timeouts, races and failures (seed ${seed})`, () =>
+      verify(generateWithChildren(seed)))
   }
 
   for (const seed of seeds(MISTAKES.length * byTier({ quick: 4, full: 20 }))) {

@@ -9,6 +9,7 @@ import {
   HOUR,
   isCall,
   isDecision,
+  isLocalStep,
   isRefused,
   isRefusedAtOnce,
   MINUTE,
@@ -124,7 +125,7 @@ export const findInCalls = (saga: Saga, journal: ReadonlyArray<Entry>, hasCrashe
   const owners = new Map<string, string>()
   return journal.flatMap((entry, index) => {
     const { execution, name } = entry
-    if (name === undefined || isDecision(entry)) return []
+    if (name === undefined || isDecision(entry) || isLocalStep(entry)) return []
     const subject = `${name} of ${execution}`
     const request = requests.find((node) => node.name === name)
     const isCalm = !hasCrashed && !fault?.isDeploy && !(cancel?.isUnsafe && execution === "a")

@@ -1,9 +1,8 @@
 /** Judges a saga with a mistake by the ledger of that mistake's provider, and by the store. */
 import { Effect } from "effect"
 import { Admin, Tenant, Transaction } from "effect-dgen"
-import type { End } from "./check.ts"
 import { listViolated } from "./checkCalls.ts"
-import type { Journal } from "./journal.ts"
+import type { End, Journal } from "./journal.ts"
 import { ledgerOf, type Mistake, mistakeOf } from "./mistakes.ts"
 import type { Saga } from "./program.ts"
 

@@ -20,7 +20,8 @@ export interface Call {
 }
 
 /**
- * What a workflow's function has received from `compensable`, or that it has added its finalizer. Replays repeat these.
+ * What a workflow's function has received from `compensable`, that it has `received` a child's success, or that it has added
+ * its finalizer. Replays repeat these.
  * Or what the operator has learned about a node: that a command has `returned` its request with these `keys`, or that the
  * tools have `listed` it. The operator has then undone it, or the provider's search has not shown it.
  */
@@ -29,6 +30,7 @@ export interface Report {
     | "value"
     | "refusal"
     | "noAnswer"
+    | "received"
     | "finalizer"
     | "returned"
     | "listed"
@@ -41,11 +43,11 @@ export interface Report {
 }
 
 /**
- * `force` is a forced retry, and `resume` a forced resume. An operator chooses those only after asking the provider. `unsafe`
- * is an unsafe interrupt, and `changed` says that the execution has run a step that only a faulty version has.
+ * `force` is a forced retry, and `resume` a forced resume. An operator chooses those only after asking the provider. `interrupt`
+ * is a safe interrupt, and `unsafe` an unsafe one. `changed` says that the execution has run a step that only a faulty version has.
  */
 export interface Action {
-  readonly kind: "retry" | "force" | "resume" | "unsafe" | "changed"
+  readonly kind: "retry" | "force" | "resume" | "interrupt" | "unsafe" | "changed"
   readonly execution: string
   readonly name?: undefined
 }
@@ -58,13 +60,39 @@ export interface Decision {
   readonly at: number
 }
 
-export type Entry = Call | Report | Action | Decision
+/** An activity that calls no provider has done its work: it has shipped, or has compensated a `take`. */
+export interface LocalStep {
+  readonly kind: "ship" | "giveBack"
+  readonly execution: string
+  readonly name: string
+  readonly at: number
+}
+
+/** How an execution has ended. */
+export interface End {
+  readonly execution: string
+  readonly id: string
+  readonly status: string
+  /** The result of a success: the nodes on which it relies. */
+  readonly names: ReadonlyArray<string>
+  /** The time of the end. */
+  readonly at: number
+}
+
+export type Entry = Call | Report | Action | Decision | LocalStep
 export type Journal = Array<Entry>
 type Entries = ReadonlyArray<Entry>
 
 export const isCall = (entry: Entry): entry is Call => "key" in entry
 
 export const isDecision = (entry: Entry): entry is Decision => entry.kind === "givenUp" || entry.kind === "terminate"
+
+export const isLocalStep = (entry: Entry): entry is LocalStep => entry.kind === "ship" || entry.kind === "giveBack"
+
+export const isWork = (entry: Entry): entry is Call | LocalStep => entry.kind === "send" || entry.kind === "ship"
+
+/** Whether an entry is part of a compensation or a finalizer. */
+export const isCleanUp = (entry: Entry): entry is Call | LocalStep => ["find", "undo", "giveBack"].includes(entry.kind)
 
 export const callsOf = (entries: Entries, kind: Call["kind"]) =>
   entries.filter(isCall).filter((call) => call.kind === kind)

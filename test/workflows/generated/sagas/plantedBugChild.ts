@@ -9,10 +9,13 @@ applyPatches([bug])
 // Static imports would be loaded before the hook exists.
 const { Effect } = await import("effect")
 const { GATE_SEEDS, generate } = await import("./program.ts")
+const { GATE_CHILD_SEEDS, generateWithChildren } = await import("./children.ts")
 const { runSaga } = await import("./run.ts")
 
-for (let seed = 1; seed <= GATE_SEEDS; seed++) {
-  const { violations } = await Effect.runPromise(runSaga(generate(seed)))
+const [lastSeed, sagaOf] = bug.needsChildren ? [GATE_CHILD_SEEDS, generateWithChildren] : [GATE_SEEDS, generate]
+
+for (let seed = 1; seed <= lastSeed; seed++) {
+  const { violations } = await Effect.runPromise(runSaga(sagaOf(seed)))
   const violation = violations.find((text) => bug.violation.test(text))
   if (violation === undefined) continue
   console.log(`seed ${seed}: ${violation}`)

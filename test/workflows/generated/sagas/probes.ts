@@ -1,9 +1,8 @@
 /** Tries the retries that must be refused, and checks that a compensation which keeps failing is a problem. */
 import { Effect } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import type { End } from "./check.ts"
 import { listViolated } from "./checkCalls.ts"
-import { has, historyOf, isCall, isDecision, isUnanswered, type Journal } from "./journal.ts"
+import { type End, has, historyOf, isCall, isDecision, isUnanswered, type Journal } from "./journal.ts"
 import { nodesOf, type Saga } from "./program.ts"
 import { Order, workflowOf } from "./workflows.ts"
 

@@ -36,23 +36,56 @@ export interface Plain {
   readonly millis: number
 }
 
-/** The second request is made after a refusal of the first, after any error of it, after a timeout, or at once. */
+/** The second part runs after a refusal of the first, after any error of it, after a timeout, or at once. */
 export interface Choice {
   readonly kind: "afterRefusal" | "afterError" | "afterTimeout" | "race" | "namedRace"
   readonly name: string
-  readonly parts: readonly [Request | Booking, Request | Booking]
+  readonly parts: readonly [Node, Node]
   /** Whether the first branch sleeps after its answer, so that it can lose although its request has succeeded. */
   readonly lingers?: boolean
 }
 
 /** `fork` and `forkDetach` fork the first part, run the others, and then join it. */
 export interface Group {
-  readonly kind: "sequence" | "all" | "pool" | "deadline" | "fork" | "forkDetach" | "child"
+  readonly kind: "sequence" | "all" | "pool" | "deadline" | "fork" | "forkDetach"
   readonly name: string
   readonly parts: ReadonlyArray<Node>
 }
 
-export type Node = Request | Booking | Take | Plain | Choice | Group
+/** A child that runs its parts in sequence. */
+export interface Child {
+  readonly kind: "child"
+  readonly name: string
+  readonly parts: ReadonlyArray<Node>
+  /**
+   * How the parent calls it:
+   * - `guarded`: under `Effect.uninterruptible`
+   * - `awaitedTwice`: in two fibers, of which one has a timeout
+   * - `shared`: with the same key in all orders
+   * - `discarded`: with `discard`. `joined` then awaits it too.
+   * - `forkChild`, `forkScoped` and `forkDetach`: in a fork that nothing joins
+   */
+  readonly style:
+    | "awaited"
+    | "guarded"
+    | "awaitedTwice"
+    | "shared"
+    | "discarded"
+    | "joined"
+    | "inActivity"
+    | "forkChild"
+    | "forkScoped"
+    | "forkDetach"
+}
+
+export type Node = Request | Booking | Take | Plain | Choice | Group | Child
+
+/** Stands for the parent in the name of a shared child. It begins like the second order, whose answers that child gets. */
+export const SHARED = "b-shared"
+
+/** A child's execution has the name of its parent, a slash and the name of its node. */
+export const executionOf = (parent: string, { name, style }: Child): string =>
+  `${style === "shared" ? SHARED : parent}/${name}`
 
 export interface Order {
   readonly name: string
@@ -86,6 +119,8 @@ export interface Saga {
   readonly hasFinalizer: boolean
   readonly suspendsOnFailure: boolean
   readonly evicts: boolean
+  /** The `InterruptGrace` of the orders and their children. */
+  readonly graceMillis?: number | undefined
   readonly orders: ReadonlyArray<Order>
   /**
    * The cancellation of the first order. With the number 0, it precedes the first run. `terminateMillis` later, the operator
@@ -105,8 +140,8 @@ export interface Saga {
 export const nodesOf = (node: Node): Array<Node> => [node, ...("parts" in node ? node.parts.flatMap(nodesOf) : [])]
 
 export const format = (node: Node): string => {
-  const lingers = "lingers" in node && node.lingers ? " lingers" : ""
-  if ("parts" in node) return `${node.kind} ${node.name}${lingers}(${node.parts.map(format).join(", ")})`
+  const detail = node.kind === "child" ? ` ${node.style}` : "lingers" in node && node.lingers ? " lingers" : ""
+  if ("parts" in node) return `${node.kind} ${node.name}${detail}(${node.parts.map(format).join(", ")})`
   const { kind, name, ...options } = node
   return `${kind} ${name} ${JSON.stringify(options)}`
 }
@@ -145,6 +180,7 @@ const generateRoot = (random: SeededRandom, pick: Pick): Node => {
     const style = kind === "fork" ? pick("fork", "forkDetach") : kind === "child" && !mayBeChild ? "all" : kind
     const split = random.between(1, size - 1)
     const parts = [split, size - split].map((each) => node(each, mayBeChild && style !== "child"))
+    if (style === "child") return { kind: style, name: name(), parts, style: "awaited" }
     return { kind: style, name: name(), parts: style === "pool" ? [...parts, request()] : parts }
   }
   return { kind: "sequence", name: name(), parts: [node(random.between(1, 4), true), plain("ship")] }
@@ -221,7 +257,7 @@ const generateFault = (root: Node, operator: Saga["operator"], random: SeededRan
 }
 
 /** The gate runs the seeds from 1 to this one. */
-export const GATE_SEEDS = 120
+export const GATE_SEEDS = 90
 
 /** Turns some requests into bookings. It has its own random numbers, so that the other sagas of each seed stay the same. */
 const withBookings = (seed: number, saga: Saga): Saga => {

@@ -7,7 +7,7 @@ import { Clock, Effect } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import { type Desk, detailOf, namesIn } from "./decisions.ts"
 import { FINALIZER, nodesOf } from "./program.ts"
-import { Order, workflowOf } from "./workflows.ts"
+import { Child, Order, workflowOf } from "./workflows.ts"
 
 const settle = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, execution: string) {
   const { isTerminated, status, steps, unsettled, workflow } = yield* Tenant.transact(detailOf(execution))
@@ -18,7 +18,15 @@ const settle = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, ex
     provider.undos.push({ execution, name })
     journal.push({ kind: "undoneByHand", execution, name })
   }
-  const cutOff = unsettled.cutOff.map(({ name, text }) => ({ name, key: /with the key (\w+)/.exec(text)?.[1] ?? "" }))
+  // The operator decides nothing about a child that has succeeded, and only notes that the tools have named it.
+  for (const { text } of unsettled.cutOff.filter(({ name }) => name === Child._tag)) {
+    const { idempotencyKey } = yield* Tenant.transact(Admin.workflows.get(Child._tag, /[\da-f]{32}/.exec(text)![0]))
+    journal.push({ kind: "listed", execution, name: idempotencyKey!.split("/").at(-1)! })
+  }
+  const cutOff = unsettled.cutOff.filter(({ name }) => name !== Child._tag).map(({ name, text }) => ({
+    name,
+    key: /with the key (\w+)/.exec(text)?.[1] ?? ""
+  }))
   for (const { key, name } of [...unsettled.requests, ...cutOff]) {
     journal.push({ kind: "listed", execution, name })
     if (provider.search(key, now) >= 0) undo(name)
