@@ -1,5 +1,6 @@
 import { assert, it } from "@effect/vitest"
 import { Cause, Effect } from "effect"
+import { Jobs } from "effect-dgen"
 import { formatCause } from "../../../src/internal/base/diagnostics/formatError.ts"
 import { summarizeError } from "../../../src/internal/tools/admin/display/errorSummary.ts"
 
@@ -12,6 +13,12 @@ it.effect("the line of an error has the causes in the place of Effect's wrapper"
     const expected = "TypeError: fetch failed, caused by Error: ECONNREFUSED $&"
     assert.strictEqual(yield* summarize(Effect.tryPromise(() => Promise.reject(error))), expected)
     assert.strictEqual(yield* summarize(Effect.try(() => BigInt("x"))), "SyntaxError: Cannot convert x to a BigInt")
+    const rejected = Effect.tryPromise(() => Promise.reject(new Error("disk full")))
+    const permanent = Effect.mapError(rejected, (cause) => new Jobs.PermanentFailure({ cause }))
+    assert.match(yield* summarize(permanent), /not retried: Error: disk full$/)
+    const { message } = yield* Effect.flip(rejected)
+    assert.strictEqual(summarizeError(`${message}: disk full`), "disk full")
+    assert.strictEqual(summarizeError(`UnknownError: ${message}\nCaused by: Error: disk full`), "Error: disk full")
     assert.strictEqual(yield* summarize(Effect.fail(error)), "TypeError: fetch failed")
     assert.strictEqual(yield* summarize(Effect.fail(new Cause.UnknownError(error, "no mail"))), "UnknownError: no mail")
   }))
