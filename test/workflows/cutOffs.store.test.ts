@@ -105,8 +105,8 @@ workflowSuite("work under withCompensation that is cut off", (test) => {
       (log) => Effect.andThen(Effect.forkDetach(guarded(log, hotel(log))), flight(log))
     ],
     "it succeeds in a detached fork during the compensations, and its own compensation has not ended": [
-      ["hotel", "cancel"],
-      (log) => lateBooking(log, Effect.asVoid(Effect.orDie(step(log, "cancel", Effect.never))), Effect.void)
+      ["hotel"],
+      (log) => lateBooking(log, Effect.asVoid(awaitGate), Effect.void)
     ],
     "it succeeds in a detached fork during the compensations, and its own compensation dies": [
       ["hotel"],

@@ -6,6 +6,7 @@ import { awaitGate, Flow, inOrder, start, startFlow, storeAsOlderRelease, undoab
 import {
   after,
   child,
+  discarded,
   dying,
   failUpon,
   leftToSettle,
@@ -105,15 +106,33 @@ workflowSuite("forks of a function that fails or is interrupted", (test) => {
   )
 
   test(
-    "the fork of a finalizer goes on during the compensations",
+    "the fork of a finalizer is not interrupted, and the execution ends only after its activities",
     Effect.gen(function*() {
       const log: Log = []
-      const deposit = detach(inOrder(step(log, "look up"), step(log, "return deposit")))
-      yield* Effect.andThen(
-        startFlow(inOrder(charge([]), Effect.onError(fail, () => Effect.orDie(deposit)))),
-        Effect.flip(result)
-      )
-      assert.deepStrictEqual([log, yield* leftToSettle], [["look up", "return deposit"], []])
+      const deposit = detach(inOrder(slow(log, "look up"), step(log, "return deposit")))
+      yield* Effect.andThen(startFlow(Effect.onError(fail, () => Effect.orDie(deposit))), Effect.flip(result))
+      assert.deepStrictEqual([log, yield* leftToSettle], [["look up", "end look up", "return deposit"], []])
+    })
+  )
+
+  test(
+    "a fork of an acquisition does not count as a finalizer's if an uninterruptible step fails next",
+    Effect.gen(function*() {
+      const log: Log = []
+      const later = detach(Effect.delay(step(log, "ship"), "1 second"))
+      yield* startFlow(inOrder(charge(log), Effect.uninterruptible(later), Effect.uninterruptible(fail)))
+      assert.deepStrictEqual([yield* Effect.flip(result), log], ["no", REFUND])
+    })
+  )
+
+  test(
+    "a failure reaches the other forks and children at once, although a forkChild is slow to end",
+    Effect.gen(function*() {
+      const log: Log = []
+      const later = Effect.delay(step(log, "ship"), "1 second")
+      const forks = inOrder(discarded(), detach(later), Effect.as(Effect.forkChild(dying(log, "tail")), ""))
+      yield* Effect.andThen(startFamily(inOrder(forks, failUpon(log, "tail")), later), Effect.flip(result))
+      assert.deepStrictEqual(log, ["tail", "killed tail"])
     })
   )
 

@@ -83,4 +83,15 @@ workflowSuite("a long wait for interrupted work", (test) => {
         })
     )
   }
+
+  test(
+    "a refund that a finalizer awaits after an interrupt is no problem, so nothing advises to interrupt it",
+    Effect.gen(function*() {
+      const log: Log = []
+      const body = Effect.onError(step(log, "wait", awaitGate), () => Effect.orDie(child()))
+      yield* startFamily(body, inOrder(step(log, "refund"), awaitGate))
+      yield* Effect.all([start(), after(log, "wait"), interrupt, after(log, "refund"), Effect.sleep("65 seconds")])
+      assert.deepStrictEqual([(yield* detailOf()).ending, yield* slowEndings], [undefined, []])
+    })
+  )
 })

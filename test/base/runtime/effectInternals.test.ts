@@ -123,6 +123,14 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(seen, [[false, true, true], [false, false, true]])
   })
 
+  it("a fiber shows that it runs a finalizer for a failure, and other uninterruptible code does not", () => {
+    const seen: Array<boolean> = []
+    const look = Effect.withFiber((fiber) => Effect.sync(() => void seen.push(Internals.isFinalizingFailure(fiber))))
+    const failure = Effect.andThen(look, Effect.fail("no"))
+    Effect.runSyncExit(Effect.onError(Effect.acquireUseRelease(look, () => failure, () => look), () => look))
+    assert.deepStrictEqual(seen, [false, false, true, true])
+  })
+
   it.effect("only a fork that has no owner and no waiter is detached", () =>
     Effect.gen(function*() {
       const joined = yield* Effect.forkDetach(Effect.never)

@@ -92,7 +92,7 @@ export const remedyOfAwaitedEnd = ({ kind }: AwaitedEnd, state: Layout.State): R
       GET,
       " shows what holds it up. If its activity hangs, use ",
       INTERRUPT_UNSAFELY,
-      " on the child."
+      " on the child, which then does not wait for that activity."
     ]
   }
   // A second unsafe interrupt has no effect.
