@@ -14,7 +14,7 @@ import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "../cli/run.ts"
 import { subcommandsOf } from "../cli/subcommands.ts"
 import { mountDashboard, MUTATION_HEADERS, test } from "../dashboard/support.ts"
-import { CASES, type Fields, SECRET, seed } from "./auditCases.ts"
+import { CASES, type Fields, SECRET, seed, SUBJECTS } from "./auditCases.ts"
 
 const MUTATIONS = OPERATIONS.filter(({ kind }) => kind === "mutation") as ReadonlyArray<Mutation>
 
@@ -41,7 +41,7 @@ const forEachMutation = Effect.fnUntraced(function*<E, R>(
   for (const [operation, request] of Object.entries(CASES)) {
     const fields = Effect.isEffect(request) ? yield* request : request
     const shown = Record.filter(fields as Fields, (text) => !text.includes(SECRET))
-    const input = "retention" in shown ? { retention: "2592000000" } : shown
+    const input = "retention" in shown ? { retention: "2592000000" } : { ...shown, ...SUBJECTS[operation] }
     yield* use(MUTATIONS.find(({ name }) => name === operation)!, fields as Fields, { operation, input })
   }
 })

@@ -189,7 +189,6 @@ browserTest(
       await dialog.getByText(`The closest existing name is "render"`).waitFor()
       assert.isTrue(await dialog.getByRole("button", { name: "Retry" }).isDisabled())
       await dialog.getByLabel("From the step").fill("render")
-      await dialog.getByLabel("Accept these steps").fill("report\nmail")
       await dialog.getByText(`writes a second time: activity "book".`).waitFor()
       await dialog.getByLabel("Force").check()
       await dialog.getByRole("button", { name: "Retry" }).click()

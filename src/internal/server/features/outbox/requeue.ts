@@ -27,7 +27,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { lookAheadOnMiss } from "../../../store/transaction/reads/lookAhead.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
-import { actionJobScope, appendToOutbox, unpackActionTuid } from "./storage.ts"
+import { actionJobScope, appendToOutbox, readStoredTags, unpackActionTuid } from "./storage.ts"
 
 /** Maximum number of actions that one transaction reads or requeues. */
 const PAGE_SIZE = 200
@@ -49,7 +49,7 @@ export const requeueAction = Effect.fnUntraced(
   }
 )
 
-interface DeadAction extends Pick<StoredJobRow, "addedAt" | "endedAt" | "deathVersion" | "earlierEnds"> {
+export interface DeadAction extends Pick<StoredJobRow, "addedAt" | "endedAt" | "deathVersion" | "earlierEnds"> {
   readonly tag: string
   readonly id: string
   /** The packed tuid, as a string that sorts like the stored keys. */
@@ -60,6 +60,8 @@ interface DeadAction extends Pick<StoredJobRow, "addedAt" | "endedAt" | "deathVe
 export interface RequeueAllOptions extends RequeueOptions {
   /** Leaves the actions that have died after this time, and those that their servers requested after them. */
   readonly asOf?: number | undefined
+  /** Requeues only the actions of this server. */
+  readonly tuid?: Tuple.Tuple | undefined
   readonly onProgress?: ((total: number) => void) | undefined
 }
 
@@ -70,12 +72,21 @@ interface TagScan {
   next: { readonly cursor: string | undefined; readonly server: string } | undefined
 }
 
+const startScan = (tag: string): TagScan => ({ tag, next: { cursor: undefined, server: "" } })
+
 const toServer = (tuid: Tuple.Tuple): string => Bytes.toLatin1(Tuple.pack([tuid]))
 
 /** Reads the next page of a scan. It leaves out the actions whose rows are damaged. */
-const readPage = Effect.fnUntraced(function*(tx: Attempt, name: string, { next, tag }: TagScan) {
+const readPage = Effect.fnUntraced(function*(
+  tx: Attempt,
+  name: string,
+  { next, tag }: TagScan,
+  only: Tuple.Tuple | undefined,
+  limit: number = PAGE_SIZE
+) {
   const { keys, model } = actionJobScope(tx, name, tag)
-  const { cursor, items } = yield* DeadActions.of(keys).page(tx, { cursor: next!.cursor, limit: PAGE_SIZE })
+  const within = only === undefined ? [] as const : [only] as const
+  const { cursor, items } = yield* DeadActions.of(keys).page(tx, { within, cursor: next!.cursor, limit })
   const entries = items.filter(isIntact).map(({ key: [tuid, id] }) => ({ id: String(id), server: toServer(tuid) }))
   const rows = yield* allReads(entries.map(({ id }) => JobRows.of(keys).get(tx, [id], "snapshot")))
   const actions = rows.flatMap((row, index): ReadonlyArray<DeadAction> => {
@@ -109,6 +120,24 @@ const inRequestOrder = (actions: ReadonlyArray<DeadAction>): ReadonlyArray<DeadA
   return timed.toSorted((a, b) => a.addedAt - b.addedAt)
 }
 
+/**
+ * Reads the dead actions of one server, and returns them in the order of their requests. No index has that order, so it reads at
+ * most `limit` actions of each tag. If there are more, the result is an arbitrary part of them, and `isComplete` is false.
+ */
+export const readDeadOfServer = Effect.fnUntraced(function*(
+  tx: Attempt,
+  name: string,
+  tuid: Tuple.Tuple,
+  limit: number
+): Effect.fn.Return<{ readonly actions: ReadonlyArray<DeadAction>; readonly isComplete: boolean }> {
+  const tags = yield* readStoredTags(tx, name)
+  const pages = yield* allReads(tags.map((tag) => readPage(tx, name, startScan(tag), tuid, limit)))
+  return {
+    actions: inRequestOrder(pages.flatMap(({ actions }) => actions)),
+    isComplete: pages.every(({ next }) => next === undefined)
+  }
+})
+
 /** Requeues the first actions of a list, as many as fit in the transaction. Skips those that have changed meanwhile. */
 const requeueBatch = Effect.fnUntraced(function*(tx: Attempt, name: string, actions: ReadonlyArray<DeadAction>) {
   const budget = new BatchBudget(tx)
@@ -131,10 +160,10 @@ const requeueBatch = Effect.fnUntraced(function*(tx: Attempt, name: string, acti
 export const requeueDead = Effect.fnUntraced(function*(
   name: string,
   tags: ReadonlyArray<string>,
-  { asOf = Infinity, force, onProgress }: RequeueAllOptions
+  { asOf = Infinity, force, onProgress, tuid }: RequeueAllOptions
 ): Effect.fn.Return<number, BackendError, Tenant> {
   const tenant = yield* CurrentTenant
-  const scans = tags.map((tag): TagScan => ({ tag, next: { cursor: undefined, server: "" } }))
+  const scans = tags.map(startScan)
   const findSlowest = () =>
     scans.filter(({ next }) => next !== undefined).sort((a, b) => a.next!.server < b.next!.server ? -1 : 1)[0]
   let collected: Array<DeadAction> = []
@@ -142,7 +171,7 @@ export const requeueDead = Effect.fnUntraced(function*(
   let total = 0
   let skipped = 0
   for (let scan = findSlowest(); scan !== undefined; scan = findSlowest()) {
-    const page = yield* runTransaction(tenant, (tx) => readPage(tx, name, scan))
+    const page = yield* runTransaction(tenant, (tx) => readPage(tx, name, scan, tuid))
     collected.push(...page.actions)
     scan.next = page.next
     // All dead actions of a server are known once every scan has passed that server.

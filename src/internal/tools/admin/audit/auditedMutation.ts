@@ -42,6 +42,7 @@ import * as Input from "../operation/input.ts"
 import { isServerStored } from "../operation/nameLookup.ts"
 import type { Failure, Mutation } from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
+import { readSubject, type Subject } from "./subject.ts"
 
 /** Who requests a mutation, from where, and with which tool. */
 export type Operator = Pick<Trail.AuditRecord, "tool" | "user" | "host">
@@ -87,17 +88,28 @@ const formatInput = (mutation: Mutation, input: Readonly<Record<string, unknown>
   return texts
 }
 
-const makeRecord = (tx: Attempt, mutation: Mutation, input: any, operator: Operator): Trail.AuditRecord => {
-  const { definition, tuid } = input as Partial<Input.Server>
+const formatSubject = ({ action, definition, message, tuid }: Subject): Trail.AuditRecord["input"] => {
+  const texts = Object.entries({ definition, tuid: tuid && printElement(tuid), message, action })
+  return Object.fromEntries(texts.flatMap(([name, text]) => text ? [[name, sanitizeText(text, MAX_FIELD_CHARS)]] : []))
+}
+
+const makeRecord = Effect.fnUntraced(function*(
+  tx: Attempt,
+  mutation: Mutation,
+  input: any,
+  operator: Operator
+): Effect.fn.Return<Trail.AuditRecord> {
+  const subject = yield* readSubject(tx, mutation.name, input)
+  const { definition, tuid }: Partial<Input.Server> = { ...input, ...subject }
   return {
     ...operator,
     operation: mutation.name,
-    input: formatInput(mutation, input),
+    input: { ...formatInput(mutation, input), ...formatSubject(subject) },
     ...tuid !== undefined && { server: Tuple.pack([definition!, tuid]) },
     startedMillis: tx.timeMillis,
     outcome: "started"
   }
-}
+})
 
 const append = (tx: Attempt, record: Trail.AuditRecord) =>
   Effect.tap(
@@ -175,7 +187,9 @@ export const runMutation = Effect.fnUntraced(function*(
   if (input.dryRun === true) return yield* mutation.ownsTransactions ? alone : runTransaction(() => inTransaction)
 
   const tenant = yield* CurrentTenant
-  const number = yield* runTransaction((tx) => append(tx, makeRecord(tx, mutation, input, operator)))
+  const number = yield* runTransaction((tx) =>
+    Effect.flatMap(makeRecord(tx, mutation, input, operator), (record) => append(tx, record))
+  )
   const update = (tx: Attempt, change: (record: Trail.AuditRecord) => Trail.AuditRecord) =>
     Trail.updateRecord(
       tx,
@@ -246,7 +260,7 @@ export const recordDenial = Effect.fnUntraced(function*(mutation: Mutation, inpu
   const isRecorded = yield* runTransaction(Effect.fnUntraced(function*(tx) {
     const hasQuota = yield* takeDenialQuota(tx, operator)
     if (!hasQuota) return false
-    const record = { ...makeRecord(tx, mutation, input, operator), outcome: "denied" } as const
+    const record = { ...yield* makeRecord(tx, mutation, input, operator), outcome: "denied" } as const
     // The id of a missing object may have been erased, and must not be stored again.
     const isUnknown = yield* isMissing(tx, input)
     yield* append(tx, isUnknown ? Trail.keepInput(record, ["definition", "type", "workflow"]) : record)

@@ -54,6 +54,9 @@ export interface AuditRow {
   /**
    * The arguments and options as texts of up to 2,000 characters, such as `{ definition: "Cart", tuid: '["ada"]' }`. Times
    * and durations are in milliseconds. It has no payload, no idempotency key and no id that the mutation erases.
+   *
+   * It also says what an id stands for: `message` is the tag of a message or a dead letter, `action` that of a durable action, and
+   * `definition` and `tuid` name the server of an action or of a skipped event.
    */
   readonly input: Readonly<Record<string, string>>
   /** Whether `input` lacks fields that were erased, or were rejected as unknown or invalid. */

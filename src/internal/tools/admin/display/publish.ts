@@ -31,5 +31,7 @@ export const publish = <const A extends object>(draft: A): Published<A> => {
 export const wordingsOf = (object: object): Wordings | undefined => wordings.get(object)
 
 /** Returns the wording of one field, so that another sentence can include it. */
-export const wordingOf = <Field extends string>(object: Readonly<Record<NoInfer<Field>, string>>, field: Field): Text =>
-  wordings.get(object)?.[field] ?? object[field]
+export const wordingOf = <Field extends string, A extends Readonly<Record<Field, string | undefined>>>(
+  object: A,
+  field: Field
+): Wording | A[Field] => wordings.get(object)?.[field] ?? object[field]

@@ -47,7 +47,15 @@ export const isDead = (tag: string): boolean => DEAD.has(tag)
 export const blocksWork = (tag: string): boolean => !DEAD.has(tag) && !NOT_BLOCKING.has(tag)
 
 /** A lower rank is more urgent. */
-export const rankOf = (tag: string): number => blocksWork(tag) ? 0 : isDead(tag) ? 2 : 1
+const rankOf = (tag: string): number => blocksWork(tag) ? 0 : isDead(tag) ? 2 : 1
+
+/** Sorts groups of problems, such as those of one server, by their most urgent problem. */
+export const mostUrgentFirst = <Group extends ReadonlyArray<{ readonly _tag: string }>>(
+  groups: Iterable<Group>
+): ReadonlyArray<Group> => {
+  const rank = (group: Group) => Math.min(...group.map(({ _tag }) => rankOf(_tag)))
+  return [...groups].sort((a, b) => rank(a) - rank(b))
+}
 
 /**
  * Returns the `limit` most urgent items, in their given order. `tagsOf` returns the kinds of an item's problems. Kinds of the same

@@ -15,6 +15,7 @@ export type Mention =
     | { readonly _tag: "Operation"; readonly operation: string; readonly flags: string; readonly hasVerb?: true }
     | { readonly _tag: "Guard" }
     | { readonly _tag: "Execution"; readonly workflow: string; readonly id: string }
+    | { readonly _tag: "StepToAccept"; readonly name: string }
     | { readonly _tag: "Time"; readonly epochMillis: number }
     | { readonly _tag: "LineBreak" }
   )
@@ -108,3 +109,6 @@ export const execution = (
   { id, workflow }: { readonly workflow: string; readonly id: string },
   text: string
 ): Wording => new Wording([{ _tag: "Execution", workflow, id, text }])
+
+/** Names a step that a retry needs the operator to accept, for which the page shows a checkbox. */
+export const stepToAccept = (name: string, text: string): Wording => new Wording([{ _tag: "StepToAccept", name, text }])

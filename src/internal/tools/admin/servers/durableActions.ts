@@ -27,7 +27,7 @@ import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, plural } from "../display/format.ts"
-import { type ElementRow, toElementRow, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { type ElementRow, formatAddress, toElementRow, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type ReadOptions, type Value } from "../display/values.ts"
 import { formatBound, mayLeaveSome, pinJobs } from "../jobs/confirmed.ts"
 import { force } from "../jobs/requeue.ts"
@@ -35,9 +35,10 @@ import { describeSkipped, warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts
 import { stateFilter } from "../jobs/selection.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
-import { requireDefinition } from "../operation/nameLookup.ts"
+import { requireDefinition, requireServer } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { ROWS_AT_A_TIME, runTransaction } from "../operation/scan.ts"
+import { describeLeftOfServer, warnOfServer } from "./deadActionWarning.ts"
 
 /**
  * A durable action as it is listed without its definition.
@@ -56,6 +57,11 @@ interface AsOf {
   readonly asOf?: DateTime.DateTime.Input
 }
 
+interface OfServer {
+  /** Requeues only the actions of this server, and fails with `NameNotFound` if it does not exist. Default: all servers. */
+  readonly tuid?: Tuple.Tuple
+}
+
 /** The operations of `Admin.durableActions` when they are given the name of a definition. */
 export interface DurableActionsByName {
   readonly counts: (definition: string) => Effect.Effect<OutboxAdmin.DurableCounts, LookupError, Transaction>
@@ -70,7 +76,7 @@ export interface DurableActionsByName {
   ) => Effect.Effect<void, LookupError, Transaction>
   readonly requeueAll: (
     definition: string,
-    options?: RequeueOptions & AsOf
+    options?: RequeueOptions & AsOf & OfServer
   ) => Effect.Effect<number, LookupError | BackendError, Tenant>
   readonly remove: (
     definition: string,
@@ -130,7 +136,7 @@ const actionList = {
 
 export const serverActions = Operation.list("servers.durableActions", {
   ...actionList,
-  description: "List the durable actions of a server, with their jobs",
+  description: "List the durable actions of a server with their jobs, the dead ones in the order of their requests",
   arguments: Input.server,
   options: Input.display
 })
@@ -138,6 +144,12 @@ export const serverActions = Operation.list("servers.durableActions", {
 const requireName = (definition: string) => withAttempt((tx) => requireDefinition(tx, definition))
 
 const requireNameFirst = (definition: string) => runTransaction(() => requireName(definition))
+
+const requireTarget = (name: string, tuid: Tuple.Tuple | undefined) =>
+  Effect.andThen(
+    requireNameFirst(name),
+    tuid === undefined ? Effect.void : runTransaction((tx) => requireServer(tx, { name, tuid }))
+  )
 
 const readModels = (definition: string) =>
   Effect.map(withAttempt((tx) => readJobScopes(tx, definition)), (scopes) => scopes.map(({ model }) => model))
@@ -180,19 +192,29 @@ export const durableActionOperations = {
   }),
   requeueAll: Operation.mutation("durableActions.requeueAll", {
     arguments: DEFINITION,
-    description: "Requeue the dead durable actions of a definition",
-    options: { force, asOf: Input.asOf },
+    description: "Requeue the dead durable actions of a definition or of one server, in the order of their requests",
+    options: {
+      tuid: Input.filter(Input.described(Input.tuid, "Only the actions of this server, such as [\"cart\",7]")),
+      force,
+      asOf: Input.asOf
+    },
     ownsTransactions: true,
     pin: pinDead,
-    warn: Effect.fnUntraced(function*({ asOf, definition, force }) {
+    warn: Effect.fnUntraced(function*({ asOf, definition, force, tuid }) {
       yield* requireName(definition)
+      if (tuid !== undefined) return yield* warnOfServer({ asOf, definition, force, tuid })
       return yield* warnOfAll("durable action", yield* readModels(definition), { asOf, force })
     }),
     run: ({ definition, force, ...options }) =>
-      Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition, { force }, options)),
-    report: (count, { definition }) => `Requeued ${plural(count, "durable action")} of ${sanitizeText(definition)}.`,
-    remark: ({ asOf, definition, force }) =>
-      Effect.flatMap(readModels(definition), (models) => describeSkipped("durable action", models, { asOf, force }))
+      Effect.andThen(requireTarget(definition, options.tuid), OutboxAdmin.requeueAll(definition, { force }, options)),
+    report: (count, { definition, tuid }) =>
+      `Requeued ${plural(count, "durable action")} of ${
+        tuid === undefined ? sanitizeText(definition) : formatAddress(definition, tuid)
+      }.`,
+    remark: ({ asOf, definition, force, tuid }) =>
+      tuid === undefined
+        ? Effect.flatMap(readModels(definition), (models) => describeSkipped("durable action", models, { asOf, force }))
+        : describeLeftOfServer({ asOf, definition, force, tuid })
   }),
   remove: Operation.mutation("durableActions.remove", {
     ...onOne,

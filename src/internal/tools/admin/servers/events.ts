@@ -6,11 +6,12 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import { maskOfVersion } from "../../../base/redaction/maskVersions.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
-import { encodeCursor } from "../../../server/features/events/entry.ts"
+import { encodeCursor, type StoredEvent } from "../../../server/features/events/entry.ts"
 import { getEventLogKeys } from "../../../server/features/events/layout.ts"
 import { readLog } from "../../../server/features/events/log.ts"
 import { checkCursor } from "../../../server/features/events/read.ts"
-import { decodeDisplayValue, type Value } from "../display/values.ts"
+import type { ServerManifest } from "../../../server/storage/manifest.ts"
+import { decodeDisplayValue, type Display, type Value } from "../display/values.ts"
 import type * as Input from "../operation/input.ts"
 import { readManifest } from "../operation/nameLookup.ts"
 import type { PageOptions } from "./detail.ts"
@@ -40,6 +41,15 @@ export interface EventPageOptions extends PageOptions {
   readonly reverse?: boolean | undefined
 }
 
+export const toEventValue = (
+  { contents, size, version }: StoredEvent,
+  manifest: ServerManifest | undefined,
+  display: Display
+): Value =>
+  contents === undefined
+    ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: size }
+    : decodeDisplayValue(contents, { ...display, mask: manifest && maskOfVersion(manifest.events, version) })
+
 export const listEvents = Effect.fnUntraced(function*(options: Input.ServerPage & { readonly reverse: boolean }) {
   const { definition, full, limit, reverse, tuid, values } = options
   const { tx } = yield* findServer(options)
@@ -50,13 +60,7 @@ export const listEvents = Effect.fnUntraced(function*(options: Input.ServerPage 
     cursor: encodeCursor(stored),
     emittedAt: toDateTime(stored.timeMillis),
     version: stored.version,
-    event: stored.contents === undefined
-      ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: stored.size }
-      : decodeDisplayValue(stored.contents, {
-        mask: manifest && maskOfVersion(manifest.events, stored.version),
-        values,
-        full
-      })
+    event: toEventValue(stored, manifest, { values, full })
   }))
   return { items, cursor: hasMore ? items.at(-1)!.cursor : undefined }
 })

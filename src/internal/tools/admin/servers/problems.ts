@@ -12,14 +12,14 @@ import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { DeadActions } from "../../../jobs/definition/layout.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import { JobRows, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import type * as Queue from "../../../queue/queue.ts"
 import type { MessageKind } from "../../../server/definition/model.ts"
 import { IndexProblems, readCatalog } from "../../../server/features/indexes/storage.ts"
 import { Heads, NextSequences, WaitingActions } from "../../../server/features/outbox/layout.ts"
-import { actionJobScope, readStoredTags } from "../../../server/features/outbox/storage.ts"
+import { readDeadOfServer } from "../../../server/features/outbox/requeue.ts"
+import { actionJobScope } from "../../../server/features/outbox/storage.ts"
 import type { ServerLock } from "../../../server/storage/header.ts"
 import type { Address } from "../../../server/storage/layout.ts"
 import type { LoadFailure } from "../../../server/storage/loadFailure.ts"
@@ -96,24 +96,36 @@ export const readOutbox = Effect.fnUntraced(function*(
   return { ...head, type: model.type, row, waiting }
 })
 
-/** Reads one dead action of a server. It takes one read per action tag, however many actions there are. */
-export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
-  const readFirst = Effect.fnUntraced(function*(tag: string): Effect.fn.Return<Array<ProblemDraft>> {
-    const { keys, model } = actionJobScope(tx, name, tag)
-    const [entry] = yield* DeadActions.of(keys).range(tx, { within: [tuid], limit: 1, snapshot: true })
-    // The entry's key is `[tuid, job id]`.
-    const row = entry?.key && (yield* JobRows.of(keys).get(tx, [entry.key[1]], "snapshot"))
-    return row?.state !== "dead" ? [] : [{
-      _tag: "deadActions",
-      description: `The durable action "${sanitizeText(tag)}" is dead after ${plural(row.attempts, "attempt")}.`,
-      startedAt: toOptionalDateTime(row.endedAt),
-      remedy: say`List the server's actions with ${command("servers.durableActions")}. Fix the cause, then use
-        ${command("jobs.requeue")} to run a dead action again. To give the action up, use ${command("jobs.remove")}.`,
-      error: sanitizeText(row.error),
-      job: { type: toElementRow(model.type), id: toElementRow(entry!.key![1]) }
-    }]
-  })
-  return (yield* allReads((yield* readStoredTags(tx, name)).map(readFirst))).flat()[0]
+/** A list reads the problems of many servers, so it sorts only a few dead actions of each. */
+const MAX_DEAD_ACTIONS_PER_TAG = 20
+
+/** Reads the dead action that the server has requested first, or any of them if it has many. */
+export const readDeadAction = Effect.fnUntraced(function*(
+  tx: Attempt,
+  { name, tuid }: Address
+): Effect.fn.Return<ProblemDraft | undefined> {
+  const { actions: [first, ...others], isComplete } = yield* readDeadOfServer(tx, name, tuid, MAX_DEAD_ACTIONS_PER_TAG)
+  if (first === undefined) return undefined
+  const { keys, model } = actionJobScope(tx, name, first.tag)
+  const row = yield* JobRows.of(keys).get(tx, [first.id], "snapshot")
+  if (row?.state !== "dead") return undefined
+  const more = others.length === 0
+    ? ""
+    : ` The server has ${isComplete ? "" : "at least "}${plural(others.length, "more dead action")}.`
+  const requeue = others.length === 0
+    ? say`${command("jobs.requeue")} to run the dead action again`
+    : say`${command("durableActions.requeueAll", "--tuid TUID")} to run the dead actions again in their order`
+  return {
+    _tag: "deadActions",
+    description: `The durable action "${sanitizeText(first.tag)}" is dead after ${
+      plural(row.attempts, "attempt")
+    }.${more}`,
+    startedAt: toOptionalDateTime(row.endedAt),
+    remedy: say`List the server's actions with ${command("servers.durableActions")}. Fix the cause, then use
+      ${requeue}. To give an action up, use ${command("jobs.remove")}.`,
+    error: sanitizeText(row.error),
+    job: { type: toElementRow(model.type), id: toElementRow(first.id) }
+  }
 })
 
 /**

@@ -17,6 +17,7 @@ import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import type { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
@@ -25,6 +26,7 @@ import { formatProjection } from "../../../server/extensions/projections/cursor.
 import { readBacklog, readIsolated } from "../../../server/extensions/projections/log.ts"
 import { encodeCursor, positionOfId } from "../../../server/features/events/entry.ts"
 import { EventSpace, eventsPrefix } from "../../../server/features/events/layout.ts"
+import { readOrderedEvents } from "../../../server/features/events/log.ts"
 import {
   INITIAL_ROW,
   isProjectionName,
@@ -38,17 +40,19 @@ import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, formatDuration } from "../display/format.ts"
-import { printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { publish, wordingOf } from "../display/publish.ts"
+import { formatAddress, formatJson, printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
-import { flag, run, say } from "../display/wording.ts"
+import { flag, join, run, say, type Text } from "../display/wording.ts"
 import { type Count, MAX_COUNT, toCount } from "../operation/counts.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type * as Pagination from "../operation/listOptions.ts"
-import { requireDefinition, suggestNames } from "../operation/nameLookup.ts"
+import { readManifest, requireDefinition, suggestNames } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { operationRefused } from "../operation/refusals.ts"
 import { type ProcessRef, readRegistry } from "../shared/liveness.ts"
+import { toEventValue } from "./events.ts"
 
 /** Maximum number of definitions that one page searches for projections. */
 const MAX_DEFINITIONS = 100
@@ -67,12 +71,18 @@ export interface ProjectionRow {
    * - `failing`: it has a `lastError`.
    * - `tenant paused`: the tenant is paused.
    * - `not running`: no live process provides its layer.
-   * - `process late`: the process that has the lease has missed a heartbeat, and may have crashed.
+   * - `process late`: its `process` has missed a heartbeat, and may have crashed.
    * - `behind`: an event has waited for 10 seconds or more. The handler hangs or is slow, or its process has just crashed.
    * - `standby`: no live process has its lease, as after a crash. A live one takes the lease when there are events.
    * - `running`: none of these.
    */
   readonly status: "failing" | "tenant paused" | "not running" | "process late" | "behind" | "standby" | "running"
+  /** Why no process may be working on the projection. A `failing` projection can have such an obstacle too. */
+  readonly obstacle: "tenant paused" | "not running" | "process late" | undefined
+  /** The live process that has the lease. Without one, a process that provides the layer, and a live one if there is any. */
+  readonly process: ProcessRef | undefined
+  /** Explains the obstacle, or a handler that may hang, and says what to do. */
+  readonly explanation: string | undefined
   /** Whether a live process has the lease. */
   readonly isActive: boolean
   /** The events and deletions that the projection has not consumed, including the events of killed servers that await deletion. */
@@ -132,7 +142,7 @@ export interface ProjectionAdmin {
   readonly reset: ProjectionOperation<void, OperationRefused, [options?: { readonly force?: boolean | undefined }]>
   /**
    * Ends the delay of a failing projection in every process, and restarts its retry schedule even if that has ended.
-   * Returns `false` if the projection is not failing.
+   * Returns `false` if the projection is not failing. No attempt follows while the projection has an `obstacle`.
    */
   readonly retry: ProjectionOperation<boolean>
   /**
@@ -151,17 +161,34 @@ const DAMAGE = { message: "the cursor is damaged. Reset or remove the projection
 
 const BEHIND_MILLIS = 10_000
 
-const toStatus = (
-  { isActive, lagMillis, lastError }: Omit<ProjectionRow, "status">,
-  owner: ProcessRef | undefined,
-  { hasNoRunner, isTenantPaused }: { readonly hasNoRunner: boolean; readonly isTenantPaused: boolean }
-): ProjectionRow["status"] => {
+type Facts = Omit<ProjectionRow, "status" | "explanation">
+
+const toStatus = ({ isActive, lagMillis, lastError, obstacle }: Facts): ProjectionRow["status"] => {
   if (lastError !== undefined) return "failing"
-  if (isTenantPaused) return "tenant paused"
-  if (hasNoRunner) return "not running"
-  if (owner?.isLate) return "process late"
+  if (obstacle !== undefined) return obstacle
   if (lagMillis >= BEHIND_MILLIS) return "behind"
   return isActive ? "running" : "standby"
+}
+
+const explain = ({ isActive, lagMillis, lastError, obstacle, process }: Facts): Text | undefined => {
+  const name = process === undefined ? "Its process" : `The process ${process.name}`
+  switch (obstacle) {
+    case "tenant paused":
+      return say`The tenant is paused, so no event is delivered until you ${run("tenants.resume")}.`
+    case "not running":
+      return `${process === undefined ? "No" : `${name} is not alive, and no other`} process runs the projection. ` +
+        "No event is delivered or retried until you start a process that provides its layer."
+    case "process late":
+      return `${name} has missed a heartbeat, and may have crashed. If so, no event is delivered or retried until ` +
+        "another process provides the projection's layer."
+  }
+  // A failure releases the lease, so a failing projection has one only during an attempt.
+  if (!isActive || lagMillis < BEHIND_MILLIS) return undefined
+  const work = lastError === undefined
+    ? `has not finished an event that is ${formatDuration(lagMillis)} old`
+    : "is trying the failed event again"
+  return `${name} ${work}. If the pending events do not fall, its handler hangs or is too slow, or the process has ` +
+    "just crashed. Read its logs. Restart it to end a handler that hangs, and limit the handler with Effect.timeout."
 }
 
 /** Describes a projection. `stored` is `undefined` if its row is damaged. */
@@ -179,9 +206,13 @@ const toRow = Effect.fnUntraced(
     // The lease of a crashed process remains until another process takes over.
     const role = ["projection", keys.events.name, keys.name] as const
     const owner = lease === null ? undefined : registry.findOwner(lease.owner, Infinity, role)
-    const row: Omit<ProjectionRow, "status"> = {
+    const process = owner?.isAlive ? owner : registry.findHealthiest(role)
+    const processObstacle = registry.lacks(role) ? "not running" : process?.isLate && "process late"
+    const row: Facts = {
       definition: keys.events.name,
       name: keys.name,
+      obstacle: isTenantPaused ? "tenant paused" : processObstacle,
+      process,
       // If only a part of the registry was read, an owner that is not in it may be alive.
       isActive: lease !== null && (owner?.isAlive ?? registry.next !== undefined),
       pending: toCount(count),
@@ -197,7 +228,7 @@ const toRow = Effect.fnUntraced(
         event: event && { tuid: toTuidRow(event.log.tuid), cursor: encodeCursor(event), isDeletion: event.isDeletion }
       }
     }
-    return { ...row, status: toStatus(row, owner, { hasNoRunner: registry.lacks(role), isTenantPaused }) }
+    return publish({ ...row, status: toStatus(row), explanation: explain(row) })
   }
 )
 
@@ -294,6 +325,34 @@ const skip = Effect.fnUntraced(function*(input: Projection & { readonly cursor: 
   keys.notify(tx, "change")
 })
 
+const readRow = (input: Projection) =>
+  Effect.flatMap(findProjection(input), ({ keys, row, tx }) => toRow(tx, keys, row))
+
+/** Explains why a failing projection gets no attempt, or not at once. Its operator might otherwise blame the event, and skip it. */
+const explainNoAttempt = (input: Projection) =>
+  Effect.map(readRow(input), (row) => row.lastError && wordingOf(row, "explanation"))
+
+const MAX_EVENT_CHARS = 2_000
+
+/** Shows the event that a skip would leave out, without its redacted parts. */
+const describeFailingEvent = Effect.fnUntraced(function*(input: Projection & { readonly cursor: string }) {
+  const { keys, row, tx } = yield* findProjection(input)
+  const failing = yield* readIsolated(tx, keys, row)
+  // The skip itself refuses another cursor.
+  if (failing === undefined || encodeCursor(failing) !== input.cursor) return undefined
+  const server = formatAddress(input.definition, failing.log.tuid)
+  if (failing.isDeletion) return `This skips the deletion of ${server}, so the data that was derived from it stays.`
+  const [{ events }, manifest] = yield* allReads([
+    readOrderedEvents(tx, keys.events, row!.position, 1),
+    readManifest(tx, input.definition)
+  ])
+  const stored = events.find((event) => encodeCursor(event) === input.cursor)
+  const value = stored && toEventValue(stored, manifest, { values: false })
+  return value?._tag === "Shown"
+    ? `This skips an event of ${server}: ${sanitizeText(formatJson(value.value), MAX_EVENT_CHARS)}.`
+    : `This skips an event of ${server}, which is ${value?._tag === "Hidden" ? "hidden" : "unreadable"}.`
+})
+
 const nameOf = ({ definition, name }: Projection): string => `projection ${name} of ${definition}`
 
 export const projectionOperations = {
@@ -308,7 +367,8 @@ export const projectionOperations = {
       RUNNING: row.isActive,
       PENDING: row.pending,
       LAG: row.pending.count === 0 ? "" : formatDuration(row.lagMillis),
-      STATUS: row.status,
+      STATUS: row.lastError && row.obstacle ? `failing, ${row.obstacle}` : row.status,
+      PROCESS: row.process?.name,
       "FAILED ATTEMPTS": row.lastError?.attempts,
       SERVER: row.lastError?.event?.tuid,
       EVENT: row.lastError?.event?.cursor,
@@ -318,7 +378,7 @@ export const projectionOperations = {
   get: Operation.query("projections.get", {
     arguments: projection,
     description: "Show the lag and the last error of a projection",
-    run: (input) => Effect.flatMap(findProjection(input), ({ keys, row, tx }) => toRow(tx, keys, row))
+    run: readRow
   }),
   reset: Operation.mutation("projections.reset", {
     arguments: projection,
@@ -334,11 +394,16 @@ export const projectionOperations = {
     description: "Retry a failing projection now",
     run: retry,
     report: (wasFailing, input) =>
-      wasFailing ? `Requested a retry of the ${nameOf(input)}.` : `The ${nameOf(input)} is not failing.`
+      wasFailing ? `Requested a retry of the ${nameOf(input)}.` : `The ${nameOf(input)} is not failing.`,
+    remark: explainNoAttempt
   }),
   skip: Operation.mutation("projections.skip", {
     arguments: [...projection, ["cursor", Input.text("Cursor of the failing event, as shown by `projections list`")]],
     description: "Skip the event that a projection fails to handle",
+    warn: Effect.fnUntraced(function*(input) {
+      const event = yield* describeFailingEvent(input)
+      return event && String(join([event, yield* explainNoAttempt(input)]))
+    }),
     confirm: ({ cursor, definition, name }) =>
       `Skip the event ${cursor}? The projection ${name} of ${definition} will not receive it.`,
     run: skip,

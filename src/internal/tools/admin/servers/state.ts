@@ -136,7 +136,7 @@ const readJson = Effect.fnUntraced(function*(
   const bytes = header.stateSize ?? 0
   if (bytes > maxBytes) return Result.fail({ _tag: "TooLarge", bytes })
   const mask = manifest === undefined ? ANY : maskOfVersion(manifest.states, header.stateVersion)
-  if (manifest === undefined && !values) return Result.fail({ _tag: "Hidden", reason: NO_MANIFEST, bytes })
+  if (manifest === undefined && !values) return Result.fail({ _tag: "Hidden", reason: NO_MANIFEST, bytes: 0 })
   // The size in a damaged header can be wrong, so the read has a limit of its own. It is higher, because the stored
   // rows repeat the ids of array items, which the header's size counts only once.
   const maxRowBytes = 3 * maxBytes
@@ -184,13 +184,18 @@ const childOf = ({ data, mask }: Part, key: string): Part => ({
 
 const kindOf = ({ data }: Part): StateNode["kind"] => Array.isArray(data) ? "array" : "object"
 
+/** The stored size of a part would tell the length of a secret inside it, so this measures what is shown. */
+const displayPart = (part: Part): Value => {
+  const value = display(part, 0)
+  return value._tag === "Shown" ? { ...value, bytes: packValue(value.value).length } : value
+}
+
 const toItem = (parent: Part, key: string): StateItem => {
   const part = childOf(parent, key)
   const count = keysOf(part)?.length
-  const bytes = packValue(part.data).length
-  return count === undefined
-    ? { key, kind: "value", count, value: display(part, bytes) }
-    : { key, kind: kindOf(part), count, value: bytes > MAX_INLINE_BYTES ? undefined : display(part, bytes) }
+  if (count === undefined) return { key, kind: "value", count, value: display(part, packValue(part.data).length) }
+  const isLarge = packValue(part.data).length > MAX_INLINE_BYTES
+  return { key, kind: kindOf(part), count, value: isLarge ? undefined : displayPart(part) }
 }
 
 /** Follows a path. It ends early at a hidden part, so that an error never reveals which keys that part has. */

@@ -88,6 +88,12 @@ export class Registry {
     return (owners.find(({ ref }) => ref.isAlive) ?? owners[0])?.ref
   }
 
+  /** Returns a process that has the role, and prefers one that is alive and not late. */
+  findHealthiest(role: Role): ProcessRef | undefined {
+    const refs = this.#withRole([role]).map(({ ref }) => ref)
+    return refs.find(({ isAlive, isLate }) => isAlive && !isLate) ?? refs.find(({ isAlive }) => isAlive) ?? refs[0]
+  }
+
   #withRole(roles: ReadonlyArray<Role>): ReadonlyArray<RegisteredProcess> {
     const names = roles.map(printElement)
     return this.processes.filter((process) => names.some((name) => process.roles.has(name)))

@@ -4,6 +4,7 @@ import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { printElement } from "../../admin/display/tupleSyntax.ts"
+import { mostUrgentFirst } from "../../admin/display/urgency.ts"
 import type { ListOptions } from "../../admin/operation/listOptions.ts"
 import { execute, pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
@@ -24,13 +25,17 @@ const problems = view(
   Effect.fnUntraced(function*(input, { json }) {
     const { at, isTruncated, items } = yield* execute(tenantOperations.problems, input)
     if (json) return yield* writeJsonLines([...items, { problems: items.length, isTruncated }])
-    for (const [subject, found] of Map.groupBy(items, (problem) => formatTitle(problem.subject))) {
-      yield* writeLine(subject)
+    for (const found of mostUrgentFirst(Map.groupBy(items, ({ subject }) => formatTitle(subject)).values())) {
+      yield* writeLine(formatTitle(found[0]!.subject))
       for (const problem of found) yield* writeProblem(problem, at.epochMilliseconds, 1)
       yield* write("\n")
     }
     if (items.length === 0) yield* writeLine("no problems found")
-    if (isTruncated) yield* writeNote("There may be more: raise --limit, or run `servers list --stuck --all`.")
+    if (isTruncated) {
+      yield* writeNote(
+        "There may be more: raise --limit, or run `servers list --stuck --all`, which also takes --problem."
+      )
+    }
   })
 )
 

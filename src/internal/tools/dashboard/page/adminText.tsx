@@ -15,12 +15,15 @@ const toParts = (words: Words): ReadonlyArray<Part> => typeof words === "string"
 
 /** Returns a string of a response with its parts, if the server has sent any. */
 export const wordsOf = <Field extends string>(
-  object: Readonly<Record<NoInfer<Field>, string>> & WithWording,
+  object: Readonly<Record<NoInfer<Field>, string | undefined>> & WithWording,
   field: Field
-): Words => object.wording?.[field] ?? object[field]
+): Words => object.wording?.[field] ?? object[field] ?? ""
 
 export const namesOperation = (words: Words, operation: Operation): boolean =>
   toParts(words).some((part) => typeof part === "object" && part._tag === "Operation" && part.operation === operation)
+
+export const listStepsToAccept = (words: Words): ReadonlyArray<string> =>
+  toParts(words).flatMap((part) => typeof part === "object" && part._tag === "StepToAccept" ? [part.name] : [])
 
 /** Calls these executions by the keys that the operator knows. */
 export const withKeysOf = (executions: ReadonlyArray<Named | undefined>, words: Words): Words =>
@@ -70,6 +73,7 @@ export const AdminText = ({ controls, text }: {
       case "Guard":
         return inCase(parts, index, "this dialog")
       case "Execution":
+      case "StepToAccept":
         return part.text
       case "Time":
         return absoluteTime(part.epochMillis)

@@ -7,6 +7,7 @@ import { mutate, refreshQueries, RequestFailed } from "./api.ts"
 import { Button } from "./components.tsx"
 import type { Named } from "./executionName.ts"
 import { keepDetails } from "./notice.tsx"
+import { readRoute } from "./route.ts"
 import { createSignal } from "./signal.ts"
 
 export interface Confirmation {
@@ -108,6 +109,7 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     setBusy(true)
     const id = Symbol()
     const { href } = location
+    const route = readRoute()
     let title: string | undefined
     const showProgress = (text: string) => {
       title = confirmation.title
@@ -119,8 +121,16 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
       const { details = "", summary = "" } = await send({ ...body, ...fields }, showProgress)
       close()
       const { executions = [], onSuccess = refreshQueries, reportPrefix = "", successText } = confirmation
-      if (successText === undefined) keepDetails(confirmation.title, withKeysOf(executions, details))
-      showToast(id, { title, text: successText ?? [reportPrefix, summary].flat(), phase: "succeeded" })
+      const report = withKeysOf(executions, [reportPrefix, summary].flat())
+      const more = successText === undefined ? withKeysOf(executions, details) : ""
+      keepDetails(route, report, more)
+      // A user who has left the page does not see its notice.
+      const isUnseen = location.href !== href && more.length > 0
+      showToast(id, {
+        title: isUnseen ? confirmation.title : title,
+        text: isUnseen ? [report, " ", more].flat() : successText ?? report,
+        phase: "succeeded"
+      })
       // `onSuccess` can navigate, and must not take the user from a page that they have opened meanwhile.
       if (location.href === href) onSuccess()
       else refreshQueries()
@@ -136,8 +146,10 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     <dialog ref={dialog} aria-labelledby="question" onClose={close}>
       <form method="dialog" onSubmit={submit}>
         <h2 id="question">{confirmation.title}</h2>
-        <div class="question">{confirmation.text}</div>
-        {confirmation.form?.(changeFields)}
+        <div class="dialog-body">
+          <div class="question">{confirmation.text}</div>
+          {confirmation.form?.(changeFields)}
+        </div>
         {problem === "" ? null : (
           <p class="problem" role="alert">
             <AdminText text={problem} />

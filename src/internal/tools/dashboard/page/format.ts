@@ -108,7 +108,7 @@ export const storedValue = (value: Value): string => {
         value.isTruncated ? `\n… truncated from ${value.bytes} bytes` : ""
       }`
     case "Hidden":
-      return `hidden, ${value.bytes} bytes: ${value.reason}`
+      return `hidden: ${value.reason}`
     case "Unreadable":
       return `unreadable, ${value.bytes} bytes: ${value.problem}`
     case "TooLarge":

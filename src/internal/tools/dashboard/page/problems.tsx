@@ -31,12 +31,14 @@ export const ProblemBadge = ({ tag }: { readonly tag: string }) => <Badge tone={
 /** An action that blocks others is pending, and the button of a pending job has another name. */
 const OF_BLOCKED_ACTION: Controls = { "jobs.requeue": button("Run now") }
 
+const OF_OTHER_PROBLEMS: Controls = { "durableActions.requeueAll --tuid TUID": button("Requeue all actions") }
+
 /** Says what to do, with the names of the page's controls. */
 export const Remedy = ({ problem }: { readonly problem: { readonly _tag?: string; readonly remedy: string } }) => (
   <p class="muted remedy">
     <AdminText
       text={wordsOf(problem, "remedy")}
-      controls={problem._tag === "blockedActions" ? OF_BLOCKED_ACTION : undefined}
+      controls={problem._tag === "blockedActions" ? OF_BLOCKED_ACTION : OF_OTHER_PROBLEMS}
     />
   </p>
 )

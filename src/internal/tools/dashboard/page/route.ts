@@ -11,7 +11,7 @@ export interface ViewProps {
   readonly route: Route
 }
 
-const read = (): Route => {
+export const readRoute = (): Route => {
   const [view = "", search = ""] = location.hash.replace(/^#\/?/, "").split("?")
   return { view: view === "" ? "overview" : view, params: Object.fromEntries(new URLSearchParams(search)) }
 }
@@ -29,11 +29,11 @@ export const navigate = (view: string, params: Record<string, string | undefined
 }
 
 export const useRoute = (): Route => {
-  const [route, setRoute] = useState(read)
+  const [route, setRoute] = useState(readRoute)
   useEffect(() => {
     const onHashChange = () =>
       setRoute((last) => {
-        const next = read()
+        const next = readRoute()
         const isSame = routeUrl(last.view, last.params) === routeUrl(next.view, next.params)
         return isSame ? last : next
       })

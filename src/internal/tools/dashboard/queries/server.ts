@@ -6,12 +6,14 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
+import { Records } from "../../../server/storage/idempotency/records.ts"
 import type * as Input from "../../admin/operation/input.ts"
 import { readManifest } from "../../admin/operation/nameLookup.ts"
 import { runTransaction } from "../../admin/operation/scan.ts"
 import { serverActions } from "../../admin/servers/durableActions.ts"
+import { serverKeysFor } from "../../admin/servers/list.ts"
 import { outlinePayload } from "../../admin/servers/payloadOutline.ts"
-import { type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
+import { badRequest, type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
 import { readListPage } from "../api/operations.ts"
 import type { Json } from "../api/types.ts"
 
@@ -62,7 +64,28 @@ const readOutline = ({ definition = "", tag }: Params) =>
     return { outline: description && outlinePayload(description) }
   })
 
+/** If a server has handled the cast with an idempotency key, `expiresAt` is the time until which it remembers that key. */
+export type CastReceipt = Effect.Success<ReturnType<typeof readReceipt>>
+
+const readReceipt = ({ definition: name, tuid }: Input.Server, idempotencyKey: string) =>
+  Effect.map(
+    runTransaction((tx) => Records.of(serverKeysFor(tx, { name, tuid })).get(tx, [idempotencyKey], "snapshot")),
+    (record) => ({ expiresAt: record?._tag === "Done" ? record.expiryMillis : undefined })
+  )
+
+/** The keys that the page gives its casts. */
+const CAST_KEY = /^dashboard-[\d-]{1,50}$/
+
 export const endpoints: ReadonlyArray<Endpoint> = [
+  query(
+    "castReceipt",
+    Effect.fnUntraced(function*(params) {
+      const address = yield* parseAddress(params)
+      const { idempotencyKey = "" } = params
+      if (!CAST_KEY.test(idempotencyKey)) return yield* badRequest(`"idempotencyKey" must be a key of the dashboard.`)
+      return () => readReceipt(address, idempotencyKey)
+    })
+  ),
   query("payload", (params) => Effect.succeed(() => readOutline(params))),
   query(
     "server",

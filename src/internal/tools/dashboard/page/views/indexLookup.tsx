@@ -33,6 +33,18 @@ export const lookUp = (query: Query, params: Route["params"] = {}): void => {
 export const keyOf = ({ definition, name, version }: Pick<Row<"indexes.list">, "definition" | "name" | "version">) =>
   JSON.stringify([definition, name, version])
 
+/** Sorts the versions that a host declares first, and among those the ones that can answer. Of equals, the latest version is first. */
+export const bestFirst = (indexes: ReadonlyArray<Row<"indexes.list">>): ReadonlyArray<Row<"indexes.list">> => {
+  const rank = ({ isDeclared, status }: Row<"indexes.list">) =>
+    (isDeclared ? 0 : 2) + (status === "ready" || status === "problems" ? 0 : 1)
+  const byIndex = Map.groupBy(indexes, (row) => keyOf({ ...row, version: 0 }))
+  const latestFirst = [...byIndex.values()].flatMap((versions) => versions.sort((a, b) => b.version - a.version))
+  return latestFirst.sort((a, b) => rank(a) - rank(b))
+}
+
+export const labelOf = ({ definition, isDeclared, name, version }: Row<"indexes.list">): string =>
+  `${definition} ${name}, version ${version}${isDeclared ? "" : " (no host declares it)"}`
+
 export const PageButtons = ({ cursor, next, onChange }: {
   readonly cursor: string | undefined
   readonly next: string | undefined
@@ -49,7 +61,9 @@ export const Lookup = ({ indexes, params }: {
   readonly params: Route["params"]
 }) => {
   const query = lookups.get(params["lookup"] ?? "")
-  const [index, setIndex] = useState(keyOf(query === undefined ? indexes[0]! : { ...query, name: query.index }))
+  const [index, setIndex] = useState(
+    keyOf(query === undefined ? bestFirst(indexes)[0]! : { ...query, name: query.index })
+  )
   // The page moves its empty cards to the end. The `div` keeps an empty result below the form.
   return (
     <div>
@@ -68,9 +82,7 @@ export const Lookup = ({ indexes, params }: {
         <label>
           <span>Index</span>
           <select name="index" value={index} onChange={({ currentTarget }) => setIndex(currentTarget.value)}>
-            {indexes.map((row) => (
-              <option key={keyOf(row)} value={keyOf(row)}>{row.definition} {row.name}, version {row.version}</option>
-            ))}
+            {indexes.map((row) => <option key={keyOf(row)} value={keyOf(row)}>{labelOf(row)}</option>)}
           </select>
         </label>
         <label class="grow">

@@ -45,9 +45,12 @@ const statusTone = (status: IndexRow["status"], problemCount: number): Tone => {
   return problemCount > 0 ? "bad" : "busy"
 }
 
-const cells = ({ backfilledTo, definition, name, problems, status, unindexed, unique, version }: IndexRow) => [
+const cells = (
+  { backfilledTo, definition, isDeclared, name, problems, status, unindexed, unique, version }: IndexRow
+) => [
   <span key="name">
-    {definition} <span class="mono">{name}</span> {unique ? <Badge tone="plain">unique</Badge> : null}
+    {definition} <span class="mono">{name}</span> {unique ? <Badge tone="plain">unique</Badge> : null}{" "}
+    {isDeclared ? null : <Badge tone="warn">no host declares it</Badge>}
   </span>,
   String(version),
   <Badge key="status" tone={statusTone(status, problems.count)}>{status}</Badge>,

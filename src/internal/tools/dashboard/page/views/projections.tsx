@@ -1,11 +1,14 @@
 // The dashboard's view of projections, with their lag and last error. A failing event blocks its projection, so an
 // operator can retry or skip it, and also reset or remove the projection.
+import { AdminText, wordsOf } from "../adminText.tsx"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { boundedCount, plural } from "../format.ts"
+import { ProcessLink } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton, type SetFields } from "../mutationButton.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
+import { withWarning } from "../warning.tsx"
 
 type ProjectionRow = Row<"projections.list">
 
@@ -34,7 +37,7 @@ export const Projections = ({ route: { params } }: ViewProps) => (
               key: JSON.stringify([row.definition, row.name]),
               cells: [
                 <Name key="name" row={row} now={now} />,
-                <Badge key="status" tone={TONES[row.status]}>{row.status}</Badge>,
+                <Status key="status" row={row} />,
                 boundedCount(row.pending),
                 <Age key="lag" at={row.oldestPendingAt} now={now} />,
                 <Buttons key="actions" row={row} />
@@ -51,26 +54,45 @@ export const Projections = ({ route: { params } }: ViewProps) => (
   </Page>
 )
 
-const Name = (
-  { now, row: { definition, lastError: error, name } }: { readonly row: ProjectionRow; readonly now: number }
-) => (
-  <>
-    {definition} <span class="mono">{name}</span>
-    {error && (
-      <>
-        <ErrorLine label={`Last error of ${name}`} text={error.message} />
-        <span class="muted note">
-          {plural(error.attempts, "failed attempt")}, the last one <RelativeTime at={error.at} now={now} />
-          {error.hasStopped ? ". Its retries have ended. " : ". "}
-        </span>
-        {error.event && (
+const Name = ({ now, row }: { readonly row: ProjectionRow; readonly now: number }) => {
+  const { definition, explanation, lastError: error, name } = row
+  return (
+    <>
+      {definition} <span class="mono">{name}</span>
+      {error && (
+        <>
+          <ErrorLine label={`Last error of ${name}`} text={error.message} />
           <span class="muted note">
-            Fails at the {error.event.isDeletion ? "deletion" : "event"} <span class="mono">{error.event.cursor}</span>
-            {" "}
-            of <span class="mono">{error.event.tuid.text}</span>
+            {plural(error.attempts, "failed attempt")}, the last one <RelativeTime at={error.at} now={now} />
+            {error.hasStopped ? ". Its retries have ended. " : ". "}
           </span>
-        )}
-      </>
+          {error.event && (
+            <span class="muted note">
+              Fails at the {error.event.isDeletion ? "deletion" : "event"}{" "}
+              <span class="mono">{error.event.cursor}</span> of <span class="mono">{error.event.tuid.text}</span>
+            </span>
+          )}
+        </>
+      )}
+      {explanation && (
+        <p class="muted remedy">
+          <AdminText text={wordsOf(row, "explanation")} />
+        </p>
+      )}
+    </>
+  )
+}
+
+const Status = ({ row: { obstacle, process, status } }: { readonly row: ProjectionRow }) => (
+  <>
+    <span class="badges">
+      <Badge tone={TONES[status]}>{status}</Badge>
+      {status === "failing" && obstacle && <Badge tone={TONES[obstacle]}>{obstacle}</Badge>}
+    </span>
+    {process && (
+      <div>
+        <ProcessLink process={process} />
+      </div>
     )}
   </>
 )
@@ -85,6 +107,12 @@ const TONES: Readonly<Record<ProjectionRow["status"], Tone>> = {
   "running": "good"
 }
 
+const NO_ATTEMPT: Readonly<Record<NonNullable<ProjectionRow["obstacle"]>, string>> = {
+  "tenant paused": "No attempt is made until you resume the tenant.",
+  "not running": "No attempt is made until you start a process that runs the projection.",
+  "process late": "Its process may have crashed. If so, no attempt is made until you start another one."
+}
+
 /** The dialog cannot be confirmed until the box is checked. */
 const acceptLoss = (set: SetFields<"projections.reset">) => (
   <label class="check">
@@ -93,7 +121,9 @@ const acceptLoss = (set: SetFields<"projections.reset">) => (
   </label>
 )
 
-const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { readonly row: ProjectionRow }) => (
+const Buttons = (
+  { row: { definition, hasExpiredEvents, lastError, name, obstacle, process } }: { readonly row: ProjectionRow }
+) => (
   <span class="actions end">
     {lastError && (
       <MutationButton
@@ -102,7 +132,9 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
         question={`Retry the projection ${name} of ${definition} now?`}
         body={{ operation: "projections.retry", definition, name }}
       >
-        <code>{name}</code> will try again at once, and its retry schedule will start again.
+        The retry schedule of <code>{name}</code> will start again. {obstacle === undefined
+          ? `If ${process?.name ?? "its process"} is still running, it will try again at once.`
+          : <strong>{NO_ATTEMPT[obstacle]}</strong>}
       </MutationButton>
     )}
     {lastError?.event && (
@@ -111,7 +143,7 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
         verb="Skip"
         object={`the failing event of ${name}`}
         question={`Skip the failing event of the projection ${name} of ${definition}?`}
-        body={{ operation: "projections.skip", definition, name, cursor: lastError.event.cursor }}
+        {...withWarning({ operation: "projections.skip", definition, name, cursor: lastError.event.cursor })}
       >
         <code>{name}</code> will continue without this {lastError.event.isDeletion ? "deletion" : "event"} of{" "}
         <code>{lastError.event.tuid.text}</code>.

@@ -6,7 +6,7 @@ import { Button, Card, Loaded, None, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
 import { describeSubject, jobTypeName, SubjectLink } from "../links.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
-import { keyOf, lookUp } from "./indexLookup.tsx"
+import { bestFirst, keyOf, labelOf, lookUp } from "./indexLookup.tsx"
 import { StateBadge } from "./jobTypes.tsx"
 import { Health } from "./serverTable.tsx"
 import { StatusBadges } from "./workflows.tsx"
@@ -77,13 +77,13 @@ const IndexLookups = ({ text }: { readonly text: string }) => {
             The search does not cover the values in a server's state. Look up <code>{text}</code> in an index:
           </p>
           <div class="actions">
-            {indexes.slice(0, MAX_INDEXES).map(({ definition, name, version }) => (
+            {bestFirst(indexes).slice(0, MAX_INDEXES).map((row) => (
               <Button
-                key={keyOf({ definition, name, version })}
+                key={keyOf(row)}
                 small
-                onPress={() => lookUp({ definition, index: name, version, key: text })}
+                onPress={() => lookUp({ definition: row.definition, index: row.name, version: row.version, key: text })}
               >
-                {definition} {name}, version {version}
+                {labelOf(row)}
               </Button>
             ))}
           </div>

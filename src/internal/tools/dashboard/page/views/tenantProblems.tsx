@@ -1,5 +1,6 @@
 // The first card of the overview: what is wrong in the tenant. It has one row for each subject (the server, job type or
 // other object with problems), and collapses similar rows so that one cause does not hide the others.
+import { mostUrgentFirst } from "../../../admin/display/urgency.ts"
 import type { ProblemsPage } from "../../queries/overview.ts"
 import { AdminText } from "../adminText.tsx"
 import { usePolled } from "../api.ts"
@@ -7,7 +8,7 @@ import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"
 import { exact, plural } from "../format.ts"
 import { describeSubject, jobUrl, SubjectLink, toJobRef } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
-import { ErrorLine, ProblemBadge, Remedy, toneOf } from "../problems.tsx"
+import { ErrorLine, ProblemBadge, Remedy } from "../problems.tsx"
 import { routeUrl } from "../route.ts"
 
 /** Number of similar rows that are shown before the others are collapsed. One cause can stop many servers. */
@@ -21,19 +22,12 @@ type Problems = ReadonlyArray<TenantProblem>
 const groupBy = <A extends object>(items: ReadonlyArray<A>, key: (item: A) => string) =>
   Array.from(Map.groupBy(items, key))
 
-/** Failures that block other work are first, then warnings. Dead letters and dead jobs block nothing, and are last. */
-const rank = ({ _tag }: TenantProblem) => {
-  if (toneOf(_tag) === "warn") return 1
-  return _tag.startsWith("dead") ? 2 : 0
-}
-
 const subjectKey = ({ subject }: TenantProblem) => JSON.stringify(subject)
 
 export const TenantProblems = () => {
   const polled = usePolled<ProblemsPage>("problems")
   const { data } = polled
-  const subjects = groupBy(data?.items ?? [], subjectKey).map(([, problems]) => problems)
-    .toSorted((a, b) => rank(a[0]!) - rank(b[0]!))
+  const subjects = mostUrgentFirst(Map.groupBy(data?.items ?? [], subjectKey).values())
   const groups = groupBy(subjects, ([first]) => `${first!._tag} ${describeSubject(first!.subject).owner}`)
   return (
     <Card

@@ -2,7 +2,7 @@
 // dialog shows a dry run, and cannot be confirmed unless that allows the retry.
 import { useEffect, useState } from "preact/hooks"
 import type { RetryPreview, RetrySteps } from "../../../queries/retry.ts"
-import { AdminText, withKeysOf, type Words, wordsOf } from "../../adminText.tsx"
+import { AdminText, listStepsToAccept, withKeysOf, type Words, wordsOf } from "../../adminText.tsx"
 import { mutate, queryPath, read, usePolled } from "../../api.ts"
 import { type Named, titleOf } from "../../executionName.ts"
 import { MutationButton } from "../../mutationButton.tsx"
@@ -68,14 +68,15 @@ const RetryForm = ({ execution, runDry, set }: {
   readonly set: (fields: object | undefined) => void
 }) => {
   const [from, setFrom] = useState("")
-  const [accept, setAccept] = useState("")
+  const [accepted, setAccepted] = useState<ReadonlyArray<string>>([])
+  // A dry run no longer names a step that is accepted, but its checkbox must stay.
+  const [offered, setOffered] = useState<ReadonlyArray<string>>([])
   const [force, setForce] = useState(false)
   const [dryRun, setDryRun] = useState<DryRun>()
   const [progress, setProgress] = useState("")
   useEffect(() => {
     // The dry run of many executions takes long, and ends with its request.
     const controller = new AbortController()
-    const accepted = accept.split("\n").filter((name) => name !== "")
     const choice = {
       from: from || undefined,
       accept: accepted.length === 0 ? undefined : JSON.stringify(accepted),
@@ -84,17 +85,18 @@ const RetryForm = ({ execution, runDry, set }: {
     const show = (result: DryRun) => {
       if (controller.signal.aborted) return
       setDryRun(result)
+      setOffered((names) => [...new Set([...names, ...listStepsToAccept(result.text)])])
       set(result.fields)
     }
     const run = () =>
       runDry(choice, controller.signal, setProgress)
         .then(show, ({ message }: Error) => show({ text: message, fields: undefined }))
-    const timer = setTimeout(run, from === "" && accept === "" ? 0 : TYPING_MILLIS)
+    const timer = setTimeout(run, from === "" ? 0 : TYPING_MILLIS)
     return () => {
       controller.abort()
       clearTimeout(timer)
     }
-  }, [from, accept, force])
+  }, [from, accepted, force])
   const change = (update: () => void) => {
     set(undefined)
     setDryRun(undefined)
@@ -120,18 +122,22 @@ const RetryForm = ({ execution, runDry, set }: {
         />
       </label>
       {execution && <StepList execution={execution} from={from} onSelect={changeFrom} />}
-      <label>
-        <span>Accept these steps, which began after the failure and have undone nothing</span>
-        <textarea
-          class="mono"
-          rows={2}
-          placeholder="One name on each line"
-          spellcheck={false}
-          onInput={({ currentTarget: { value } }) => {
-            if (value !== accept) change(() => setAccept(value))
-          }}
-        />
-      </label>
+      {offered.length > 0 && (
+        <fieldset>
+          <legend>Accept these steps, which began after the failure, if they have undone nothing</legend>
+          {offered.map((name) => (
+            <label key={name} class="check">
+              <input
+                type="checkbox"
+                checked={accepted.includes(name)}
+                onChange={({ currentTarget: { checked } }) =>
+                  change(() => setAccepted(checked ? [...accepted, name] : accepted.filter((other) => other !== name)))}
+              />
+              <span class="mono">{name}</span>
+            </label>
+          ))}
+        </fieldset>
+      )}
       <label class="check">
         <input type="checkbox" onChange={({ currentTarget: { checked } }) => change(() => setForce(checked))} />
         <span>

@@ -1,15 +1,17 @@
 // The dashboard's form with which an operator casts a hand-written message to a server. It offers the casts in the
 // definition's manifest, and shows their fields. It only checks that the payload is JSON, and `servers.cast` validates the rest.
 import { useLayoutEffect, useState } from "preact/hooks"
-import type { PayloadOutline, ServerPage } from "../../../queries/server.ts"
+import type { CastReceipt, PayloadOutline, ServerPage } from "../../../queries/server.ts"
 import { queryPath, usePolled } from "../../api.ts"
+import { absoluteTime } from "../../format.ts"
 import { MutationButton, type SetFields } from "../../mutationButton.tsx"
+import { findUnanswered, sendCast, type UnansweredCast, unansweredCasts } from "./castKeys.ts"
 import { addressOf, ServerName, serverName } from "./shared.tsx"
 
 type Cast = NonNullable<ServerPage["server"]["manifest"]>["messages"][number]
 
 export const CastButton = ({ data }: { readonly data: ServerPage }) => {
-  const { definition, manifest } = data.server
+  const { manifest } = data.server
   const casts = manifest?.messages.filter(({ kind }) => kind === "cast") ?? []
   return casts.length === 0 ? null : (
     <MutationButton
@@ -17,25 +19,30 @@ export const CastButton = ({ data }: { readonly data: ServerPage }) => {
       verb="Cast"
       question={`Cast a message to ${serverName(data)}`}
       body={{ operation: "servers.cast", ...addressOf(data) }}
-      form={(set) => <CastForm definition={definition} casts={casts} set={set} />}
+      send={sendCast}
+      form={(set) => <CastForm address={addressOf(data)} casts={casts} set={set} />}
     >
       The message will be added to the queue of <ServerName data={data} />.
     </MutationButton>
   )
 }
 
-/**
- * Returns a function that gives each message of one dialog its idempotency key. A message that is sent again after a lost
- * response has the same key. A changed message needs another one, or the server would drop it.
- */
-const makeKeys = () => {
-  const keys = new Map<string, string>()
-  return (tag: string, payload: unknown): string => {
-    const message = JSON.stringify([tag, payload])
-    // `crypto.randomUUID` does not exist on a page that is served over plain HTTP.
-    if (!keys.has(message)) keys.set(message, `dashboard-${crypto.getRandomValues(new BigUint64Array(2)).join("-")}`)
-    return keys.get(message)!
-  }
+const DEFAULT_RETENTION_MILLIS = 24 * 3_600_000
+
+/** Says until when the server recognizes the key of a message whose response was lost. */
+const Unanswered = ({ cast: { definition, idempotencyKey, sentAt, tuid } }: { readonly cast: UnansweredCast }) => {
+  const { data } = usePolled<CastReceipt>(queryPath("castReceipt", { definition, tuid, idempotencyKey }))
+  return (
+    <p class="hint" role="status" aria-label="Unanswered cast">
+      This message was sent on {absoluteTime(sentAt)}, and no response has arrived yet. {data?.expiresAt === undefined
+        ? `Sending it again from this tab is safe for the definition's idempotencyRetention, by default until ${
+          absoluteTime(sentAt + DEFAULT_RETENTION_MILLIS)
+        }.`
+        : `The server has handled it. Sending it again from this tab is safe until ${absoluteTime(data.expiresAt)}.`}
+      {" "}
+      If you change the message or reload the page, it counts as a new message.
+    </p>
+  )
 }
 
 const OUTLINE_POLL_MILLIS = 60_000
@@ -49,34 +56,36 @@ const Outline = ({ definition, tag }: { readonly definition: string; readonly ta
   )
 }
 
-const CastForm = ({ casts, definition, set }: {
-  readonly definition: string
+/** Returns the payload of a text, or why the text is not JSON. */
+const parsePayload = (text: string): { readonly payload?: unknown; readonly problem: string } => {
+  try {
+    return { payload: text.trim() === "" ? undefined : JSON.parse(text), problem: "" }
+  } catch (cause) {
+    return { problem: cause instanceof Error ? cause.message : String(cause) }
+  }
+}
+
+const CastForm = ({ address, casts, set }: {
+  readonly address: ReturnType<typeof addressOf>
   readonly casts: ReadonlyArray<Cast>
   readonly set: SetFields<"servers.cast">
 }) => {
-  const [tag, setTag] = useState(casts[0]!.tag)
-  const [text, setText] = useState("")
-  const [problem, setProblem] = useState("")
-  const [keyOf] = useState(makeKeys)
-  const onChange = (tag: string, text: string) => {
-    setTag(tag)
-    setText(text)
-    try {
-      const payload: unknown = text.trim() === "" ? undefined : JSON.parse(text)
-      set({ tag, payload, idempotencyKey: keyOf(tag, payload) })
-      setProblem("")
-    } catch (cause) {
-      set(undefined)
-      setProblem(cause instanceof Error ? cause.message : String(cause))
-    }
-  }
-  // A cast without a payload needs no input.
-  useLayoutEffect(() => onChange(tag, text), [])
+  const { definition, tuid } = address
+  // The form opens with the message that the operator may want to send again.
+  const last = unansweredCasts.use().findLast((cast) => cast.definition === definition && cast.tuid === tuid)
+  const [tag, setTag] = useState(last?.tag ?? casts[0]!.tag)
+  const [text, setText] = useState(JSON.stringify(last?.payload) ?? "")
+  const { payload, problem } = parsePayload(text)
+  const unanswered = problem === "" ? findUnanswered({ ...address, tag, payload }) : undefined
+  useLayoutEffect(() => {
+    if (problem === "") set({ tag, payload })
+    else set(undefined)
+  }, [tag, text])
   return (
     <div class="fields">
       <label>
         <span>Message</span>
-        <select data-first="" value={tag} onChange={(event) => onChange(event.currentTarget.value, text)}>
+        <select data-first="" value={tag} onChange={(event) => setTag(event.currentTarget.value)}>
           {casts.map((cast) => <option key={cast.tag}>{cast.tag}</option>)}
         </select>
       </label>
@@ -94,10 +103,11 @@ const CastForm = ({ casts, definition, set }: {
           value={text}
           aria-invalid={problem !== ""}
           aria-describedby="payload-fields payload-problem"
-          onInput={(event) => onChange(tag, event.currentTarget.value)}
+          onInput={(event) => setText(event.currentTarget.value)}
         />
       </label>
       <p id="payload-problem" class="field-problem">{problem}</p>
+      {unanswered && <Unanswered cast={unanswered} />}
     </div>
   )
 }

@@ -1,0 +1,58 @@
+/**
+ * What an operator reads before and after requeuing all dead durable actions of one server. The counters of a job type cover all
+ * servers, so these texts come from the server's own actions.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import { MAX_SORTED_ACTIONS } from "../../../server/features/outbox/admin.ts"
+import { readDeadOfServer } from "../../../server/features/outbox/requeue.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { formatDuration, plural } from "../display/format.ts"
+import { formatAddress } from "../display/tupleSyntax.ts"
+import { command, say } from "../display/wording.ts"
+import { RISK } from "../jobs/requeueWarning.ts"
+import type * as Input from "../operation/input.ts"
+import { requireServer } from "../operation/nameLookup.ts"
+
+interface Selection extends Input.Server {
+  readonly force: boolean
+  readonly asOf: number | undefined
+}
+
+const TOO_OLD = "one of them has been dead for over 30 days"
+
+const readDead = Effect.fnUntraced(function*({ definition, force, tuid }: Selection) {
+  const tx = yield* CurrentAttempt
+  const { actions, isComplete } = yield* readDeadOfServer(tx, definition, tuid, MAX_SORTED_ACTIONS)
+  return {
+    actions,
+    isSkipped: !force && actions.some(({ needsForce }) => needsForce),
+    atLeast: isComplete ? "" : "at least "
+  }
+})
+
+export const warnOfServer = Effect.fnUntraced(function*(selection: Selection) {
+  const { asOf = Infinity, definition, tuid } = selection
+  const tx = yield* CurrentAttempt
+  yield* requireServer(tx, { name: definition, tuid })
+  const { actions, atLeast, isSkipped } = yield* readDead(selection)
+  const name = formatAddress(definition, tuid)
+  if (isSkipped) return `This requeues none of the dead durable actions of ${name}, because ${TOO_OLD}.`
+  const selected = Arr.takeWhile(actions, ({ endedAt }) => endedAt <= asOf)
+  if (selected.length === 0) return `This requeues 0 durable actions of ${name}.`
+  const age = formatDuration(tx.timeMillis - Math.min(...selected.map(({ addedAt }) => addedAt)))
+  return `This requeues ${atLeast}${plural(selected.length, "durable action")} of ${name}, in the order of their ` +
+    `requests. The oldest is ${atLeast}${age} old. ${RISK}`
+})
+
+/** Says which of the server's actions a requeue has left, and why. */
+export const describeLeftOfServer = Effect.fnUntraced(function*(selection: Selection) {
+  const { actions, atLeast, isSkipped } = yield* readDead(selection)
+  const count = `${atLeast}${plural(actions.length, "durable action")}`
+  if (isSkipped) {
+    return say`Skipped ${count}, because ${TOO_OLD}. If that work was not done, use
+      ${command("durableActions.requeueAll", "--tuid TUID --force")}.`
+  }
+  const hasLater = actions.some(({ endedAt }) => endedAt > (selection.asOf ?? Infinity))
+  return hasLater ? `Left ${count}, because at least one has died after the confirmation.` : undefined
+})
