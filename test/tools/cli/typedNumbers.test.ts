@@ -36,6 +36,7 @@ it.live("a typed number that matches nothing is refused if its string matches, w
         ["servers list --prefix 42", `["42"]`],
         ["servers cast Profile 42 Note null --create", `["42"]`],
         ["servers kill Profile 42 --yes", `["42"]`],
+        ["durable-actions requeue-all Profile --tuid 42", `["42"]`],
         ["jobs list mails --prefix 42", `["42"]`],
         ["jobs remove-all mails --prefix 42 --yes", `["42"]`],
         ["jobs requeue-all mails --prefix 42", `["42"]`],

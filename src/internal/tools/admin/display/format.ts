@@ -39,8 +39,6 @@ export const formatDuration = (millis: number): string => {
 export const formatAgo = (time: DateTime.Utc | undefined, now: number): string =>
   time === undefined ? "" : `${formatAge(time, now)} ago`
 
-export const firstLine = (text: string | undefined): string | undefined => text?.split("\n", 1)[0]
-
 /** Formats a count with its noun, such as "2 dead letters". */
 export const plural = (count: number, noun: string): string =>
   `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`

@@ -26,7 +26,8 @@ import { actionJobType } from "../../../server/features/outbox/storage.ts"
 import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
-import { firstLine, plural } from "../display/format.ts"
+import { summarizeError } from "../display/errorSummary.ts"
+import { plural } from "../display/format.ts"
 import { type ElementRow, formatAddress, toElementRow, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type ReadOptions, type Value } from "../display/values.ts"
 import { formatBound, mayLeaveSome, pinJobs } from "../jobs/confirmed.ts"
@@ -129,7 +130,7 @@ const actionList = {
     ATTEMPTS: row.attempts,
     "JOB TYPE": row.job?.type,
     ID: row.id,
-    ERROR: firstLine(row.error),
+    ERROR: summarizeError(row.error),
     PAYLOAD: row.payload
   })
 }
@@ -194,7 +195,7 @@ export const durableActionOperations = {
     arguments: DEFINITION,
     description: "Requeue the dead durable actions of a definition or of one server, in the order of their requests",
     options: {
-      tuid: Input.filter(Input.described(Input.tuid, "Only the actions of this server, such as [\"cart\",7]")),
+      tuid: Input.filter(Input.described(Input.serverTuid, "Only the actions of this server, such as [\"cart\",7]")),
       force,
       asOf: Input.asOf
     },
@@ -234,6 +235,12 @@ export const durableActionOperations = {
     },
     ownsTransactions: true,
     pin: pinDead,
+    warn: Effect.fnUntraced(function*({ definition }) {
+      const { dead } = yield* Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
+      return dead > 0
+        ? undefined
+        : Operation.nothingSelected(`${sanitizeText(definition)} has no dead durable actions.`)
+    }),
     confirm: Effect.fnUntraced(function*({ asOf, definition, limit = Infinity }) {
       const { dead } = yield* Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
       const bound = formatBound({ isUpper: yield* mayLeaveSome(yield* readModels(definition), "dead", asOf) })

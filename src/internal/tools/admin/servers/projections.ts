@@ -39,7 +39,8 @@ import {
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
-import { firstLine, formatDuration } from "../display/format.ts"
+import { summarizeError } from "../display/errorSummary.ts"
+import { formatDuration } from "../display/format.ts"
 import { publish, wordingOf } from "../display/publish.ts"
 import { formatAddress, formatJson, printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
@@ -372,7 +373,7 @@ export const projectionOperations = {
       "FAILED ATTEMPTS": row.lastError?.attempts,
       SERVER: row.lastError?.event?.tuid,
       EVENT: row.lastError?.event?.cursor,
-      ERROR: firstLine(row.lastError?.message)
+      ERROR: row.lastError && summarizeError(row.lastError.message)
     })
   }),
   get: Operation.query("projections.get", {
