@@ -224,7 +224,7 @@ describe("a schedule that no process runs", () => {
           assert.deepInclude(problem!.subject, { _tag: "Schedule", name: "report" })
           assert.strictEqual(problem!.startedAt!.epochMilliseconds, minute(first))
           assert.match(problem!.remedy, /^Start .*layerCron.*only if its code is gone/)
-          assert.deepInclude((yield* transact(Admin.schedules.list())).items[0], { status: "overdue" })
+          assert.deepInclude((yield* transact(Admin.schedules.list("exports"))).items[0], { status: "overdue" })
           yield* start({ cron })
           assert.isEmpty(yield* problems)
         }

@@ -24,7 +24,7 @@ jobsSuite("the start of a string", ({ live }) => {
     Effect.gen(function*() {
       const ids: Array<Tuple.Element> = [...MATCHES, ...OTHERS].flatMap((id) => [id, ["eu", id, 1], [id]])
       yield* transact(Mails.addAll(ids.map((id) => ({ id, data: null }))))
-      const list = (options: Admin.JobListOptions) =>
+      const list = (options: Parameters<typeof Admin.jobs.list>[1]) =>
         Stream.runCollect(Stream.map(Admin.jobs.listAll("mails", { ...options, limit: 2 }), ({ id }) => id.json))
       assert.deepStrictEqual(yield* list({ startsWith: "acme" }), MATCHES)
       assert.deepStrictEqual(yield* list({ startsWith: "acme\0", state: "pending" }), ["acme\0"])
@@ -46,7 +46,7 @@ jobsSuite("the start of a string", ({ live }) => {
     Effect.gen(function*() {
       const tuids = [...MATCHES, ...OTHERS].flatMap((id) => [[id], ["eu", id]])
       yield* transact(Effect.forEach(tuids, (tuid) => Inbox.castTx("Note", undefined, { tuid })))
-      const list = (options: Admin.ServerListOptions) =>
+      const list = (options: Parameters<typeof Admin.servers.list>[0]) =>
         Stream.runCollect(Stream.map(Admin.servers.listAll({ ...options, limit: 2 }), ({ tuid }) => tuid.elements))
       assert.deepStrictEqual(yield* list({ startsWith: "acme" }), MATCHES.map((id) => [id]))
       assert.deepStrictEqual(yield* list({ definition: "Inbox", prefix: ["eu"], startsWith: "acme-" }), [[

@@ -111,7 +111,7 @@ storeSuite((name, backend) => {
         const input = { definition: "Bank", name: "p", cursor: running.lastError!.event!.cursor }
         assert.include(String(yield* transact(projectionOperations.retry.remark!(input))), "until you start a process")
         const warning = yield* warningOf(projectionOperations.skip, input)
-        assert.match(warning!, /Bank \["ada"\]: .*1234.*<redacted>.* No process runs the projection/)
+        assert.match(warning as string, /Bank \["ada"\]: .*1234.*<redacted>.* No process runs the projection/)
         assert.strictEqual((yield* audited(projectionOperations.skip, input))["tuid"], `["ada"]`)
       })
     )

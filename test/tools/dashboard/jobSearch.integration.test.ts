@@ -35,7 +35,7 @@ browserTest(
     yield* Effect.all([cast("Add", "", ["initech-eu"]), cast("Add", "", ["acme-eu"])])
     yield* Effect.scoped(Effect.andThen(
       Layer.build(Mails.layerCron("yearly", { cron: "0 0 1 1 *", data: null })),
-      until(Tenant.transact(Admin.schedules.list()), ({ items }) => items[0]?.nextOccurrenceAt !== undefined)
+      until(Tenant.transact(Admin.schedules.list("mails")), ({ items }) => items[0]?.nextOccurrenceAt !== undefined)
     ))
     const { navigate, page } = yield* openPage()
     const rows = page.getByRole("group", { name: "Jobs" }).locator("tbody tr")
