@@ -1,6 +1,8 @@
 /** Tries the retries that must be refused, and checks that a compensation which keeps failing is a problem. */
 import { Effect } from "effect"
 import { Admin, Tenant } from "effect-dgen"
+import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { readSteps } from "../../../../src/internal/tools/admin/workflows/steps.ts"
 import { listViolated } from "./checkCalls.ts"
 import { type End, has, historyOf, isCall, isDecision, isUnanswered, type Journal } from "./journal.ts"
 import { nodesOf, type Saga } from "./program.ts"
@@ -12,10 +14,14 @@ export type RetryOptions = Parameters<typeof Admin.workflows.retry>[2] & {}
 const tryRetry = (execution: string, options: RetryOptions) =>
   Effect.gen(function*() {
     const workflow = workflowOf(execution)._tag
-    const readSteps = Effect.map(Admin.workflows.get(workflow, execution), ({ steps }) => steps.items)
-    const before = yield* readSteps
+    const { id } = yield* Admin.workflows.get(workflow, execution)
+    // The steps of `get` would include an attempt that has failed under `SuspendOnFailure`, which is not recorded.
+    const readRecorded = withAttempt((tx) =>
+      Effect.map(readSteps({ tx, address: { workflow, id }, values: false }, 1_000, undefined), ({ items }) => items)
+    )
+    const before = yield* readRecorded
     const plan = yield* Admin.workflows.retry(workflow, execution, options)
-    const after = yield* readSteps
+    const after = yield* readRecorded
     // A request that keeps all its recorded attempts is not discarded, even if the plan repeats a cancelled attempt.
     const keepsAttempts = (name: string) => {
       const [old, kept] = [before, after].map((steps) => steps.filter((step) => step.name === name).length)
