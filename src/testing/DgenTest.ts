@@ -20,12 +20,16 @@ import type { BackendError } from "../BackendError.ts"
 import { InvalidOption } from "../internal/base/diagnostics/invalidOption.ts"
 import * as Options from "../internal/base/options/options.ts"
 import { throwIfUnknownOption } from "../internal/base/options/unknownOptions.ts"
+import { observeDraws } from "../internal/base/platform/randomDraws.ts"
 import { getIdleChecks, IDLE_ROUNDS, sleepLive } from "../internal/store/tenant/idleChecks.ts"
 import { CurrentTenant, type TenantRuntime } from "../internal/store/tenant/service.ts"
 import { observeWrites } from "../internal/store/transaction/storeWaits.ts"
 import { StrictMode } from "../internal/store/transaction/strictMode.ts"
 import * as MemoryBackend from "../MemoryBackend.ts"
 import * as Tenant from "../Tenant.ts"
+
+// Some libraries keep `crypto.randomUUID` when they load. A test notices their ids in a workflow only if that is a wrapper.
+observeDraws()
 
 /**
  * Options of `layer`.

@@ -11,6 +11,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 /** Its function `run` returns how each execution ends in strict mode. */
 const APPLICATION = `
   import { Cause, Effect, Layer } from "effect"
+  import { SecureRandom } from "effect/crypto"
   import { Activity, DurableDeferred, Workflow } from "effect/workflow"
   import { DgenWorkflow } from "effect-dgen"
   import { DgenTest } from "effect-dgen/testing"
@@ -20,7 +21,10 @@ const APPLICATION = `
   const Approval = DurableDeferred.make("approval")
   const approve = Effect.flatMap(DurableDeferred.token(Approval), (token) => DurableDeferred.succeed(Approval, { token }))
   const round = (n) => Effect.andThen(Effect.timeout(DurableDeferred.await(Approval), "1 day"), step("pay " + n))
+  const kept = { randomUUID }
   const bodies = {
+    kept: () => step(kept.randomUUID()),
+    secure: () => Effect.flatMap(SecureRandom.make((size) => new Uint8Array(size)).ulid, step),
     imported: () => step(randomUUID()),
     global: () => step(crypto.randomUUID()),
     activity: () => step("id", () => [randomUUID(), crypto.randomUUID()]),
@@ -29,7 +33,7 @@ const APPLICATION = `
   const execute = ([name, body]) => {
     const Flow = Workflow.make(name, { payload: {}, idempotencyKey: () => "" })
     const layer = Flow.toLayer(body).pipe(Layer.provideMerge(DgenWorkflow.layer()), Layer.provide(DgenTest.layer()))
-    const onFailure = (cause) => /calls crypto.randomUUID|awaits the deferred/.exec(Cause.pretty(cause))?.[0]
+    const onFailure = (cause) => /calls (crypto.randomUUID|SecureRandom.ulid)|awaits the deferred/.exec(Cause.pretty(cause))?.[0]
     return Effect.matchCause(Effect.provide(Flow.execute({}), layer), { onFailure, onSuccess: () => "succeeded" })
   }
   export const run = () => Effect.runPromise(Effect.forEach(Object.entries(bodies), execute))`
@@ -63,7 +67,9 @@ const runCopies = async (format: "esm" | "cjs", ...flags: ReadonlyArray<string>)
   return JSON.parse(stdout.split("\n").at(-1)!)
 }
 
-const NOTICED = ["calls crypto.randomUUID", "calls crypto.randomUUID", "succeeded", "awaits the deferred"]
+const UUID = "calls crypto.randomUUID"
+
+const NOTICED = [UUID, "calls SecureRandom.ulid", UUID, UUID, "succeeded", "awaits the deferred"]
 
 it.each(["esm", "cjs"] as const)("both copies of a minified %s bundle notice ids and loops", async (format) => {
   expect(await runCopies(format)).toEqual([NOTICED, NOTICED])
@@ -71,6 +77,6 @@ it.each(["esm", "cjs"] as const)("both copies of a minified %s bundle notice ids
 
 it("workflows run with frozen intrinsics, where an id may go unnoticed", async () => {
   const id = expect.stringMatching(/^(calls crypto.randomUUID|succeeded)$/)
-  const results = [id, id, ...NOTICED.slice(2)]
+  const results = NOTICED.map((each) => each === UUID ? id : each)
   expect(await runCopies("esm", "--frozen-intrinsics")).toEqual([results, results])
 }, 120_000)

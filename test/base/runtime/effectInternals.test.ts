@@ -150,6 +150,11 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(waits.map(Internals.canResume), [true, true, false])
   })
 
+  it("only Effect.sync shows its function", () => {
+    const thunk = () => Effect.void
+    assert.deepStrictEqual([Effect.sync(thunk), Effect.suspend(thunk)].map(Internals.thunkOf), [thunk, undefined])
+  })
+
   it("a deferred has a result only when it is complete", () => {
     const deferred = Deferred.makeUnsafe<number>()
     assert.isUndefined(Internals.pollDeferred(deferred))
