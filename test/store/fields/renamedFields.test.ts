@@ -48,6 +48,15 @@ const PLACES: Record<string, readonly [wrap: (item: AnySchema) => AnySchema, jso
   "a redacted value": [(item) => Schema.Struct({ card: Schema.Redacted(item) }), { card: old }, "card.*"],
   "a recursive schema": [tree, { item: {}, children: [{ item: old, children: [] }] }, "children.*.item.credit"],
   "a schema without an end": [chain, { item: {}, next: { item: old } }, "next.item.credit"],
+  "a member of a union that has several tags": [
+    (item) =>
+      Schema.Union([
+        Schema.TaggedStruct("Gift", { item: struct("credit", "balance") }),
+        Schema.Struct({ _tag: Schema.Literals(["Card", "Debit"]), item })
+      ]),
+    { _tag: "Card", item: old },
+    "item.credit"
+  ],
   "a union whose other member has both names": [
     (item) =>
       Schema.Union([

@@ -1,7 +1,7 @@
 /** Tests that no path hands the application a state or a payload in which a renamed field would read as absent. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer, Schema, type Scope, Stream } from "effect"
-import { type Backend, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { Deferred, Effect, Layer, Result, Schema, type Scope, Stream } from "effect"
+import { type Backend, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { DataReleases } from "../../../src/internal/jobs/storage/dataFields.ts"
 import { MessageReleases } from "../../../src/internal/server/storage/messageFields.ts"
 import { StateReleases } from "../../../src/internal/server/storage/stateFields.ts"
@@ -262,6 +262,69 @@ storeSuite((name, backend) => {
         yield* Layer.build(Layer.fresh(old.receivers))
         yield* until(Effect.succeed(runs), () => runs.length === 5)
         assert.deepStrictEqual(runs.sort(), ["action HALF", "cast HALF", "job HALF", "timer HALF", "workflow HALF"])
+      })
+    )
+
+    const makeQuotes = (...fields: Array<string>) =>
+      Jobs.make("quotes", { data: Schema.Struct(Object.fromEntries(fields.map((field) => [field, AMOUNT]))) })
+    const Invoices = Jobs.make("invoices", { data: Schema.Null })
+
+    /** Stores the finished job "done", on which an invoice depends, and the pending job "later". */
+    const storeQuotes = Effect.gen(function*() {
+      const Quotes = makeQuotes("rebate")
+      yield* Tenant.transact(Effect.all([
+        Quotes.add("done", { rebate: 40 }),
+        Quotes.add("later", { rebate: 40 }, { delay: "1 day" }),
+        Invoices.add("first", null, { dependsOn: { job: Quotes, id: "done" } })
+      ]))
+      yield* inProcess(Effect.andThen(Layer.build(Quotes.layerWorker(() => Effect.void)), Quotes.awaitEnd("done")))
+    })
+
+    test(
+      "the readers of a job refuse data with a renamed field before any new worker has started",
+      Effect.gen(function*() {
+        yield* storeQuotes
+        const Quotes = makeQuotes("discount")
+        const errors = [
+          yield* Effect.flip(Tenant.transact(Quotes.getData("later"))),
+          yield* Effect.flip(Tenant.transact(Invoices.results("first", Quotes))),
+          yield* Effect.flip(Stream.runHead(Quotes.changes("later"))),
+          yield* Effect.flip(Effect.flatMap(
+            Tenant.transact(Quotes.list({ state: "pending" })),
+            ({ items }) => Effect.fromResult(items[0]!.data)
+          ))
+        ]
+        for (const { message } of errors) assert.include(message, `"rebate" seems to be renamed to "discount"`)
+        yield* Quotes.removeAll({
+          state: "pending",
+          where: ({ data }) => Result.isSuccess(data) && data.success["discount"] === undefined
+        })
+        assert.deepStrictEqual(yield* Tenant.transact(makeQuotes("rebate").getData("later")), { rebate: 40 })
+        assert.deepStrictEqual(yield* Tenant.transact(Quotes.getData("done")), {})
+      })
+    )
+
+    test(
+      "the readers of a job accept a field that was removed a release before another was added",
+      Effect.gen(function*() {
+        yield* storeQuotes
+        yield* runBriefly(makeQuotes().layerWorker(() => Effect.void))
+        assert.deepStrictEqual(yield* Tenant.transact(makeQuotes("tip").getData("later")), {})
+      })
+    )
+
+    test(
+      "the handler of dead letters receives a payload with a renamed field in its stored form",
+      Effect.gen(function*() {
+        const [old, renamed] = [makeShop([], COUPON), makeShop([], VOUCHER)]
+        yield* runBriefly(old.receivers)
+        yield* (yield* old.Order.client({ tuid: ["cast"] })).cast("Pay", withCoupon("a"))
+        const received = yield* Deferred.make<unknown>()
+        yield* Layer.build(Layer.provide(renamed.Order.layerHost(renamed.behaviour, { undecodableGrace: 0 }), [
+          renamed.Order.layerActions({ Charge: () => Effect.void, Report: () => Effect.void }),
+          renamed.Order.layerDeadLetter(({ payload }) => Effect.asVoid(Deferred.succeed(received, payload)))
+        ]))
+        assert.property(yield* Deferred.await(received), "coupon")
       })
     )
 

@@ -178,8 +178,8 @@ export type LockedHandler = (
 ) => LockedOutcome | Effect.Effect<LockedOutcome, unknown, never>
 
 /**
- * A dead-lettered message, as passed to the dead-letter handler. `payload` is the decoded payload, or `undefined` if it
- * cannot be decoded.
+ * A dead-lettered message, as passed to the dead-letter handler. `payload` is the decoded payload. If it cannot be decoded,
+ * or if the `reason` is `"UndeclaredField"`, it is the stored JSON, in which secrets and undeclared fields are `Redacted`.
  *
  * @since 0.1.0
  * @category models

@@ -12,7 +12,16 @@ import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { hashString } from "../../base/encoding/hashString.ts"
 import type { Step } from "../../base/encoding/unknownFields.ts"
 import { getMask } from "../../base/redaction/deriveMask.ts"
-import { child, type Container, isContainer, type Mask, match, union, UNKNOWN } from "../../base/redaction/mask.ts"
+import {
+  child,
+  type Container,
+  isAnyLiteral,
+  isContainer,
+  type Mask,
+  match,
+  union,
+  UNKNOWN
+} from "../../base/redaction/mask.ts"
 import { decodeMask, encodeMask } from "../../base/redaction/storedMask.ts"
 
 export type StoredSchema = Schema.Codec<unknown, unknown>
@@ -160,10 +169,13 @@ const containerWithoutSecrets = memoize((container: Container): Container => ({
   rest: () => withoutSecrets(container.rest())
 }))
 
+/** Returns whether `b` has only other literals for a tag of `a`. One member of a union can have several tags. */
+const excludesTag = (a: Container, b: Container): boolean =>
+  a.discriminants.some(([field, tag]) => b.entries.get(field)?.().every((its) => isAnyLiteral(its) && its !== tag))
+
 /** Returns whether two containers can be the same member of a union, because no tag tells them apart. */
 const canBeSame = (a: Container, b: Container): boolean =>
-  a.isArray === b.isArray &&
-  a.discriminants.every(([field, tag]) => b.discriminants.every(([other, its]) => other !== field || its === tag))
+  a.isArray === b.isArray && !excludesTag(a, b) && !excludesTag(b, a)
 
 /** For each container at any depth of the first tree, returns the containers that each tree has in its place. */
 const alignContainers = (roots: ReadonlyArray<Tree>): Array<Array<Array<Container>>> => {
