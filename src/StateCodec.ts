@@ -37,6 +37,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
+import { atField } from "./internal/base/diagnostics/location.ts"
 import { ANNOTATION, type Override } from "./internal/server/state/storagePlan.ts"
 
 /**
@@ -66,7 +67,7 @@ export class StateError extends Schema.TaggedError<StateError>("effect-dgen/Stat
 }) {
   override get message(): string {
     const subject = this.server === undefined ? "the state" : `${[this.server, this.tuid].join(" ").trim()}: the state`
-    const location = this.field === "" ? subject : `${subject} at "${this.field}"`
+    const location = `${subject}${atField(this.field)}`
     switch (this.reason) {
       case "NewerVersion":
         return `${location} was written by a newer version of the application: ${this.problem}. Upgrade this process. ` +

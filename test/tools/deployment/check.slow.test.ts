@@ -183,6 +183,15 @@ test("a problem that is gone at the second read is not reported", function*() {
   assert.isAbove(reads, 1)
 })
 
+test("jobs that fail at the same field under different keys are one finding", function*() {
+  const makeOrders = (cents: Schema.Codec<any>) =>
+    Jobs.make("orders", { data: Schema.Struct({ items: Schema.Record(Schema.String, Schema.Struct({ cents })) }) })
+  const Orders = makeOrders(Schema.String)
+  for (const sku of ["tea", "rice"]) yield* Tenant.transact(Orders.add(sku, { items: { [sku]: { cents: "1" } } }))
+  const { findings } = yield* Deployment.check(makeOrders(Schema.Int).layerWorker(() => Effect.void))
+  assert.deepStrictEqual(summarize(findings), ["2 job orders"])
+})
+
 it("a report stays small when every object has its own cause and name", () => {
   const groups = new Groups()
   for (let i = 0; i < 5_000; i++) {

@@ -6,6 +6,7 @@
 import * as Result from "effect/Result"
 import type { Continuation } from "../../../Jobs.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { atField } from "../../base/diagnostics/location.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
 import { type ActionEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
 import type { Action, Message } from "./model.ts"
@@ -65,7 +66,7 @@ export const validateContinuationTag = (messages: Messages, tag: string): string
 export const validateEncodedPayload = (messages: Messages, tag: string, payload: unknown): string | undefined =>
   Result.match(getCodec(messages.get(tag)!.payload!).decode(payload), {
     onSuccess: () => undefined,
-    onFailure: ({ field, problem }) => field === "" ? problem : `at "${field}": ${problem}`
+    onFailure: ({ field, problem }) => field === "" ? problem : `${atField(field).trimStart()}: ${problem}`
   })
 
 /** Throws a `TypeError` if the `onEnd` of a durable action does not name a cast that accepts its end. */

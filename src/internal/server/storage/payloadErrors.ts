@@ -1,6 +1,7 @@
 /** The errors for a payload of a message, an action or an event that cannot be stored. */
 import * as Result from "effect/Result"
 import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
+import { atField } from "../../base/diagnostics/location.ts"
 import { type CodecProblem, reportingProblem } from "../../base/encoding/codec.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors/errors.ts"
 import { type AddressedServer, serverIdentity } from "./layout.ts"
@@ -22,4 +23,4 @@ export const checkPayloadSize = (server: AddressedServer, tag: string, bytes: Ui
 
 /** Describes a value that its schema rejects. */
 export const describeMismatch = (subject: string, { field, problem }: CodecProblem): string =>
-  `${subject} does not match its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`
+  `${subject} does not match its schema${atField(field)}: ${problem}`

@@ -13,6 +13,7 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { atField } from "../../base/diagnostics/location.ts"
 import { unpackValue } from "../../base/encoding/codec.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { ContinuationTarget } from "../../jobs/definition/continuation.ts"
@@ -78,7 +79,7 @@ const checkData = Effect.fnUntraced(
       const decoded = decodeData(model, id, bytes)
       if (Result.isFailure(decoded)) {
         const { field, problem } = decoded.failure
-        const cause = `the data of ${subject} cannot be decoded${field === "" ? "" : ` at "${field}"`}: ${problem}`
+        const cause = `the data of ${subject} cannot be decoded${atField(field)}: ${problem}`
         return [{ kind, name, cause, example }]
       }
       const cause = queue && (yield* queue.checkElement(decoded.success.element))

@@ -4,6 +4,7 @@
  */
 import * as Schema from "effect/Schema"
 import { markReported } from "../../../base/diagnostics/formatError.ts"
+import { atField } from "../../../base/diagnostics/location.ts"
 import { type DeadLetterReason, reasonOf } from "../../../queue/deadLetterCause.ts"
 
 export { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
@@ -248,7 +249,7 @@ export class InvalidPayload extends Schema.TaggedError<InvalidPayload>("effect-d
   { ...messageFields, field: Schema.String, problem: Schema.String }
 ) {
   override get message(): string {
-    const location = this.field === "" ? "" : ` at "${this.field}"`
+    const location = atField(this.field)
     return `${this.server} ${this.tuid}: the payload of "${this.tag}"${location} does not match its schema: ${this.problem}`
   }
 }

@@ -19,6 +19,7 @@
 import * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
+import { atField } from "../../../base/diagnostics/location.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../../base/encoding/codec.ts"
 import { readUint32, viewAt, writeFloat64, writeUint32 } from "../../../base/encoding/fixedWidth.ts"
@@ -214,7 +215,10 @@ export const decodeEvent = (
   const unpacked = version === 0 ? Result.fail("its version is damaged") : unpackEvent(stored)
   return unpacked.pipe(
     Result.flatMap((data) =>
-      Result.mapError(decode(data), ({ field, problem }) => field === "" ? problem : `at "${field}": ${problem}`)
+      Result.mapError(
+        decode(data),
+        ({ field, problem }) => field === "" ? problem : `${atField(field).trimStart()}: ${problem}`
+      )
     ),
     Result.flatMap((event) => migrate(events, event, version)),
     Result.mapBoth({
