@@ -132,6 +132,23 @@ const stoppedExecutions = Effect.all([
   inProcess(transact(Admin.workflows.terminate("Quote", "1")), transact(Admin.workflows.giveUp("Sale", "1")))
 ])
 
+export const Rental = Workflow.make("Rental", { ...workflow, error: Schema.String })
+
+/** Fails beside an activity, whose finalizer is `release`. The compensation must wait for that finalizer. */
+export const rentalWorker = (release: Effect.Effect<void>, refund: Effect.Effect<void>) =>
+  Rental.toLayer(Effect.fnUntraced(function*() {
+    const pay = Activity.make({ name: "pay", execute: Effect.void })
+    yield* Rental.withCompensation(pay, () => Activity.make({ name: "refund", execute: refund }))
+    const reserve = Activity.make({ name: "reserve", execute: Effect.ensuring(Effect.never, release) })
+    const refuse = Effect.andThen(DurableClock.sleep({ name: "check", duration: 100 }), Effect.fail("no licence"))
+    yield* Effect.all([reserve, refuse], { concurrency: 2 })
+  })).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+const ending = crashAfter(
+  "f/ending",
+  Effect.andThen(Layer.build(rentalWorker(Effect.never, Effect.void)), transact(DgenWorkflow.startTx(Rental, { n: 1 })))
+)
+
 // --- servers ---
 
 export class Board extends DgenServer.Service<Board>()("Board", {
@@ -306,5 +323,6 @@ export const scenario = Effect.all([
   hints,
   auditTrail,
   schedules,
-  stoppedExecutions
+  stoppedExecutions,
+  ending
 ])

@@ -71,6 +71,14 @@ const finishCrashed = Effect.gen(function*() {
       assert.deepStrictEqual(unsettled?.requests.map(({ name }) => name), ["charge"])
     }
   }).pipe(Effect.provide(Crashes.saleWorker))
+  // Older fixtures have no execution with an ending.
+  const { items } = yield* Scenario.transact(Admin.workflows.list())
+  if (items.some(({ workflow }) => workflow === "Rental")) {
+    let refunds = 0
+    const worker = Crashes.rentalWorker(Effect.void, Effect.sync(() => void refunds++))
+    const error = yield* Effect.provide(Effect.flip(Crashes.Rental.execute({ n: 1 })), worker)
+    assert.deepStrictEqual([error, refunds], ["no licence", 1])
+  }
   yield* eventually(Effect.sync(() => parts.toSorted((a, b) => a - b)), Crashes.DEPENDENTS)
   yield* eventually(
     Effect.map(

@@ -12,6 +12,7 @@ import { ChangedFunctions } from "../../../src/internal/server/features/indexes/
 import { countDroppedCast } from "../../../src/internal/server/storage/idempotency/droppedCasts.ts"
 import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import * as Layout from "../../../src/internal/workflows/storage/layout.ts"
 import { newerState } from "../../support/newerVersion.ts"
 import { pushRaw, takeRaw } from "../../support/rawQueue.ts"
 
@@ -299,6 +300,14 @@ const bookingWorker = Booking.toLayer(Effect.fnUntraced(function*() {
   return yield* Effect.mapError(read, () => "not booked")
 }))
 
+/** Makes a new execution one that release 0.1 has started, which fails without waiting for its children. */
+const keepFirstRules = (workflow: string, id: string) =>
+  withAttempt(Effect.fnUntraced(function*(tx) {
+    const address = { workflow, id }
+    const { rules: _, ...entry } = (yield* Layout.readEntry(tx, address, "history", ["payload"]))!
+    Layout.writeEntry(tx, Layout.keyOf(tx, address, "history", ["payload"]), entry)
+  }))
+
 const Reminder = Workflow.make("Reminder", { ...workflow, error: Schema.String })
 
 /** Its activity fails twice, and then waits for days. */
@@ -336,6 +345,7 @@ const workflows = Effect.gen(function*() {
   yield* transact(DgenWorkflow.startTx(Payment, { n: 1 }))
   yield* Effect.andThen(Effect.provide(Layer.build(paymentWorker), engine), settle)
   yield* transact(DgenWorkflow.startTx(Booking, { n: 1 }))
+  yield* Tenant.transact(keepFirstRules("Booking", yield* Booking.executionId({ n: 1 })))
   yield* transact(DgenWorkflow.startTx(Letter, { n: 3 }))
   yield* Effect.andThen(Effect.provide(Layer.build(bookingWorker), engine), settle)
   yield* transact(DgenWorkflow.startTx(Reminder, { n: 1 }))

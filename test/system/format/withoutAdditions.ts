@@ -1,6 +1,7 @@
 /**
- * Removes from what the library writes the additions that keep the format's number: the rows of new tables, the
- * entries of a history that no replay reads, and the new fields of five kinds of value. What remains must equal the fixture.
+ * Removes from what the library writes the additions that keep the format's number: the rows of new tables and of an
+ * execution with an ending, the entries of a history that no replay reads, and the new fields of five kinds of value. What
+ * remains must equal the fixture.
  */
 import { Effect, Result } from "effect"
 import type { Backend } from "effect-dgen"
@@ -99,8 +100,11 @@ const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
 
 const isLastFailure = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02value%00%02lastFailure/")
 
+/** This workflow of `crashes.ts` exists only to store an ending, which the first fixture cannot have. */
+const isOfRental = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02Rental%00")
+
 export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
-  rows.filter((row) => !isLastFailure(row)).flatMap((row) => {
+  rows.filter((row) => !isLastFailure(row) && !isOfRental(row)).flatMap((row) => {
     const table = tableNameOf(row)
     if (table === undefined) return [row]
     return frozen.has(table) ? [{ key: row.key, value: DROP_FIELDS[table]?.(row.value) ?? row.value }] : []
