@@ -20,6 +20,12 @@ export const STYLES: ReadonlyArray<Child["style"]> = [
 
 const MAX_DEPTH = 2
 
+/** To reuse the name of a step that has moved into another execution is no mistake. */
+const withoutForeignName = (node: Node, siblings: ReadonlyArray<Node>): Node => {
+  if (node.kind === "child" || !("reusedName" in node)) return node
+  return siblings.some(({ name }) => name === node.reusedName) ? node : { kind: node.kind, name: node.name }
+}
+
 export const generateWithChildren = (seed: number): Saga => {
   const random = new SeededRandom(seed, 23)
   const pick = <const A>(...values: ReadonlyArray<A>): A => values[random.between(0, values.length - 1)]!
@@ -29,7 +35,7 @@ export const generateWithChildren = (seed: number): Saga => {
   const toChild = (node: Node, depth: number): Node => {
     const style = random.chance(0.5) ? "awaited" : pick(...STYLES.filter((each) => each !== "shared" || depth === 0))
     // The sleep lets an interrupt reach a child that has already paid.
-    const parts = [convert(node, depth + 1), ...random.chance(0.5) ? [sleep()] : []]
+    const parts = [withoutForeignName(convert(node, depth + 1), []), ...random.chance(0.5) ? [sleep()] : []]
     const child: Node = { kind: "child", name: name(), style, parts }
     if (random.chance(0.65)) return child
     return { kind: pick("afterTimeout", "afterTimeout", "race", "namedRace"), name: name(), parts: [child, sleep()] }
@@ -39,7 +45,7 @@ export const generateWithChildren = (seed: number): Saga => {
     const inner = depth + (node.kind === "child" ? 1 : 0)
     const probability = inner >= MAX_DEPTH ? 0 : node.kind === "sequence" || node.kind === "child" ? 0.3 : 0.7
     const parts = node.parts.map((part) => random.chance(probability) ? toChild(part, inner) : convert(part, inner))
-    const converted = { ...node, parts } as Node
+    const converted = { ...node, parts: parts.map((part) => withoutForeignName(part, parts)) } as Node
     // Only around children, because an error handler would hide the parent's own requests from its result.
     const isHandled = node.kind === "all" && parts.every(({ kind }) => kind === "child") && random.chance(0.5)
     return isHandled ? { kind: "afterError", name: name(), parts: [converted, sleep()] } : converted
