@@ -1,13 +1,25 @@
 // The dashboard's view of cron schedules. An operator sees from the last and next occurrence whether each still runs,
 // and can pause, run, reset or remove it.
-import { type Row, useOperation } from "../api.ts"
+import { mutate, type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, NextTime, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { UnlessTenantPaused } from "../pauseBanner.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
+import { makeUnanswered } from "../unanswered.ts"
 import { withWarning } from "../warning.tsx"
 
 type ScheduleRow = Row<"schedules.list">
+
+interface RunRequest {
+  readonly type: string
+  readonly name: string
+}
+
+/** The key of a run is the `requestedAt` that its dialog has pinned. */
+const unansweredRuns = makeUnanswered<RunRequest, RunRequest>(({ name, type }) => JSON.stringify([type, name]))
+
+const sendRun: typeof mutate = (body, show) =>
+  unansweredRuns.send({ ...body as RunRequest }, (request) => mutate(request, show))
 
 export const Schedules = ({ route: { params: { cursor } } }: ViewProps) => (
   <Page title="Schedules" subtitle="Cron schedules that add jobs">
@@ -87,6 +99,7 @@ const Buttons = ({ row: { isPaused, name, type: { text: type } } }: { readonly r
         verb="Run now"
         object={name}
         question={`Run ${subject} now?`}
+        send={sendRun}
         {...withWarning({ operation: "schedules.run", type, name })}
       >
         One <code>{type}</code> job will be added by a process that runs{" "}

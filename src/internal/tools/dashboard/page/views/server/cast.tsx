@@ -5,7 +5,7 @@ import type { CastReceipt, PayloadOutline, ServerPage } from "../../../queries/s
 import { queryPath, usePolled } from "../../api.ts"
 import { absoluteTime } from "../../format.ts"
 import { MutationButton, type SetFields } from "../../mutationButton.tsx"
-import { findUnanswered, sendCast, type UnansweredCast, unansweredCasts } from "./castKeys.ts"
+import { sendCast, type UnansweredCast, unansweredCasts } from "./castKeys.ts"
 import { addressOf, ServerName, serverName } from "./shared.tsx"
 
 type Cast = NonNullable<ServerPage["server"]["manifest"]>["messages"][number]
@@ -72,11 +72,11 @@ const CastForm = ({ address, casts, set }: {
 }) => {
   const { definition, tuid } = address
   // The form opens with the message that the operator may want to send again.
-  const last = unansweredCasts.use().findLast((cast) => cast.definition === definition && cast.tuid === tuid)
+  const last = unansweredCasts.requests.use().findLast((cast) => cast.definition === definition && cast.tuid === tuid)
   const [tag, setTag] = useState(last?.tag ?? casts[0]!.tag)
   const [text, setText] = useState(JSON.stringify(last?.payload) ?? "")
   const { payload, problem } = parsePayload(text)
-  const unanswered = problem === "" ? findUnanswered({ ...address, tag, payload }) : undefined
+  const unanswered = problem === "" ? unansweredCasts.find({ ...address, tag, payload }) : undefined
   useLayoutEffect(() => {
     if (problem === "") set({ tag, payload })
     else set(undefined)
