@@ -17,8 +17,8 @@ import { toDateTime } from "../../../jobs/definition/model.ts"
  *
  * - `Shown`: `value` is a JSON value. Redacted parts, and parts that the manifest does not describe, are replaced by
  *   `"<redacted>"`. `isTruncated` is true if the value was shortened.
- * - `Hidden`: there is no manifest, or the whole value is redacted or not described. `reason` says which. `bytes` is 0,
- *   because the length of a secret helps to guess it.
+ * - `Hidden`: there is no manifest, or the whole value is redacted or not described. `reason` says which. If it is
+ *   redacted, `bytes` is 0, because the length of a secret helps to guess it.
  * - `Unreadable`: the stored value is damaged.
  * - `TooLarge`: the value is a state of more than 2 MB, which is read only with the option `full`.
  *
@@ -57,9 +57,11 @@ interface DisplayOptions extends Display {
 
 /** Prepares a decoded value for display. `bytes` is its stored size. */
 export const toDisplayValue = (data: unknown, bytes: number, { full, mask, values }: DisplayOptions): Value => {
-  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes: 0 }
+  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
   if (mask !== undefined && match(mask, data) === undefined) {
-    return { _tag: "Hidden", reason: mask.includes("secret") ? "it is redacted" : NOT_DESCRIBED, bytes: 0 }
+    return mask.includes("secret")
+      ? { _tag: "Hidden", reason: "it is redacted", bytes: 0 }
+      : { _tag: "Hidden", reason: NOT_DESCRIBED, bytes }
   }
   return { _tag: "Shown", ...renderValue(data, mask ?? ANY, full ? NO_LIMITS : DISPLAY_LIMITS), bytes }
 }

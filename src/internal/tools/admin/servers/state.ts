@@ -136,7 +136,7 @@ const readJson = Effect.fnUntraced(function*(
   const bytes = header.stateSize ?? 0
   if (bytes > maxBytes) return Result.fail({ _tag: "TooLarge", bytes })
   const mask = manifest === undefined ? ANY : maskOfVersion(manifest.states, header.stateVersion)
-  if (manifest === undefined && !values) return Result.fail({ _tag: "Hidden", reason: NO_MANIFEST, bytes: 0 })
+  if (manifest === undefined && !values) return Result.fail({ _tag: "Hidden", reason: NO_MANIFEST, bytes })
   // The size in a damaged header can be wrong, so the read has a limit of its own. It is higher, because the stored
   // rows repeat the ids of array items, which the header's size counts only once.
   const maxRowBytes = 3 * maxBytes
