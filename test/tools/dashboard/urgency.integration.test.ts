@@ -88,8 +88,9 @@ browserTest(
     const Held = define("Held").annotate(Workflow.SuspendOnFailure, true)
     const Sale = define("Sale")
     const ship = step([], "ship", failOnce())
+    const callCourier = Effect.tryPromise(() => Promise.reject(new Error("no courier")))
     const workflows = Layer.merge(
-      Held.toLayer(() => step([], "ship", Effect.fail("no courier"))),
+      Held.toLayer(() => step([], "ship", Effect.orDie(callCourier))),
       Sale.toLayer(() => Effect.tapError(ship, () => step([], "tell the team")))
     )
     yield* Layer.build(Layer.provide(workflows, DgenWorkflow.layer()))
@@ -98,8 +99,9 @@ browserTest(
     yield* Effect.andThen(untilStatus("Held", held, "stopped"), untilStatus("Sale", sale, "failed"))
     const { navigate, page } = yield* openPage()
     const dialog = page.getByRole("dialog")
+    assert.strictEqual(yield* browse(() => page.locator(".problem-row summary").textContent()), "Error: no courier")
     yield* navigate(`execution?workflow=Held&id=${held}`)
-    assert.match((yield* browse(() => page.locator(".timeline li").textContent()))!, /ship.*failed.*no courier/)
+    assert.match((yield* browse(() => page.locator(".timeline li").textContent()))!, /ship.*failed.*Error: no courier$/)
     yield* navigate(`execution?workflow=Sale&id=${sale}`)
     yield* browse(async () => {
       await page.setViewportSize({ width: 1280, height: 400 })

@@ -223,10 +223,12 @@ const Results = ({ attempts, data }: { readonly attempts: Attempts; readonly dat
   const formatAttempt = (step: Step) =>
     `Attempt ${step.attempt}: ${outcomeOf(step, data).label}, ${formatRowTime([step], data)}. ` +
     `It began ${formatStart(step, data)}.\n${exitText(step.exit)}`.trimEnd()
+  // A stack would push the cause out of the line.
+  const { defect, value } = latest?.exit ?? {}
   const prefix = latest === attempts.at(-1) ? "" : "Earlier: "
   return (
     <details onToggle={({ currentTarget }) => setOpen(currentTarget.open)}>
-      <summary class="mono muted">{latest ? prefix + preview(exitText(latest.exit)) : "All attempts"}</summary>
+      <summary class="mono muted">{latest ? prefix + preview(exitText({ defect, value })) : "All attempts"}</summary>
       {isOpen && (
         <StoredText
           label={`Result of ${attempts[0]!.name}`}
