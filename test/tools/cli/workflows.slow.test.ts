@@ -342,6 +342,34 @@ it.live("the CLI gives up only the compensation that its question has named, and
   }).pipe(application(filename, () => order))
 })
 
+it.live("the CLI counts the executions before it asks to retry all, and asks nothing if there are none", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const notes: Array<string> = []
+  const retryAll = (...flags: ReadonlyArray<string>) =>
+    runCli(["workflows", "retry-all", "Flow", ...flags, "--store", `sqlite:${filename}`, "--tenant", "app"], {
+      write: (text: string) => notes.push(text) > 0
+    })
+  const body = ({ n }: { readonly n: number }) =>
+    Effect.tapError(step([], "ship", Effect.fail("down")), () => n === 3 ? step([], "refund") : Effect.succeed(""))
+  return Effect.gen(function*() {
+    for (const n of [1, 2, 3]) yield* Effect.flip(Flow.execute({ n }))
+    assert.strictEqual(exitCodeFor(yield* Effect.flip(retryAll())), 4)
+    assert.include(notes.join(""), "This retries 2 executions. It skips 1 execution that cannot be retried.")
+    const { message, result } = JSON.parse(yield* retryAll("--started-before", "2000-01-01T00:00:00Z", "--json"))
+    assert.deepStrictEqual([message, result.retried], ["Nothing matches, so this retries 0 executions.", 0])
+    assert.match(yield* retryAll("--from", "boot"), /retries 0 executions\.\sRefused 3/)
+  }).pipe(application(filename, body))
+})
+
+it.live("the steps of an execution show the cause of a rejected promise", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const ship = Effect.orDie(Effect.tryPromise(() => Promise.reject(new Error("no courier"))))
+  return Effect.gen(function*() {
+    yield* Effect.exit(Flow.execute({ n: 1 }))
+    assert.match(yield* cliFor(filename)("workflows", "steps", "Flow", "1"), /ship +1 +died +Error: no courier\n/)
+  }).pipe(application(filename, () => step([], "ship", ship)))
+})
+
 it.live("the CLI retries only the executions that had failed when it asked", () => {
   const filename = path.join(temporaryFolder(), "app.db")
   return Effect.gen(function*() {

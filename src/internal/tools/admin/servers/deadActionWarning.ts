@@ -13,6 +13,7 @@ import { command, say } from "../display/wording.ts"
 import { RISK } from "../jobs/requeueWarning.ts"
 import type * as Input from "../operation/input.ts"
 import { requireServer } from "../operation/nameLookup.ts"
+import { nothingSelected } from "../operation/operation.ts"
 
 interface Selection extends Input.Server {
   readonly force: boolean
@@ -39,7 +40,7 @@ export const warnOfServer = Effect.fnUntraced(function*(selection: Selection) {
   const name = formatAddress(definition, tuid)
   if (isSkipped) return `This requeues none of the dead durable actions of ${name}, because ${TOO_OLD}.`
   const selected = Arr.takeWhile(actions, ({ endedAt }) => endedAt <= asOf)
-  if (selected.length === 0) return `This requeues 0 durable actions of ${name}.`
+  if (selected.length === 0) return nothingSelected(`Nothing matches, so this requeues 0 durable actions of ${name}.`)
   const age = formatDuration(tx.timeMillis - Math.min(...selected.map(({ addedAt }) => addedAt)))
   return `This requeues ${atLeast}${plural(selected.length, "durable action")} of ${name}, in the order of their ` +
     `requests. The oldest is ${atLeast}${age} old. ${RISK}`

@@ -187,7 +187,8 @@ export const RetryAllButton = ({ listed, selection }: {
   const body = { operation: "workflows.retryAll", workflow, startedAfter, startedBefore } as const
   // The retry leaves out the executions that fail after its dry run has begun.
   const runDry: RunDry = async (choice, signal, onProgress) => {
-    const fields = { ...choice, ...(await mutate({ ...body, warn: true }, undefined, signal)).pinned }
+    // With `dryRun`, the warning counts nothing, and only returns the time.
+    const fields = { ...choice, ...(await mutate({ ...body, dryRun: true, warn: true }, undefined, signal)).pinned }
     const { details = "", summary = "" } = await mutate({ ...body, ...fields, dryRun: true }, onProgress, signal)
     return { text: withKeysOf(listed, [summary, "\n", details].flat()), fields }
   }
