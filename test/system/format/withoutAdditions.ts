@@ -1,6 +1,6 @@
 /**
  * Removes from what the library writes the additions that keep the format's number: the rows of new tables and of an
- * execution with an ending, the entries of a history that no replay reads, and the new fields of five kinds of value. What
+ * execution with an ending, the entries of a history that no replay reads, and the new fields of six kinds of value. What
  * remains must equal the fixture.
  */
 import { Effect, Result } from "effect"
@@ -95,6 +95,7 @@ const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
       optionalFields(job).filter((_, index, all) => JOB_NAMES.has(all[index - index % 2]))
     ]),
   "f/state": dropNewNames("f/state"),
+  "p/record": dropNewNames("p/record"),
   ...Object.fromEntries(HISTORY_TABLES.map((table) => [table, dropNewNames(table)]))
 }
 

@@ -3,12 +3,14 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, Scope } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { hostname } from "node:os"
+import { VERSION } from "../../../src/internal/base/platform/version.ts"
 import { Records, Roles } from "../../../src/internal/store/processes/processTables.ts"
 import { failedKey } from "../../../src/internal/store/processes/registry.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { registerProcess } from "./otherProcess.ts"
 
 const { transact } = Tenant
 
@@ -79,6 +81,22 @@ storeSuite((store, backend) => {
         assert.deepStrictEqual((yield* Admin.processes.list({ cursor })).items.map(({ id }) => id), [second!.id])
         yield* Scope.close(scope, Exit.void)
         assert.deepStrictEqual(yield* processes, [])
+      })
+    )
+
+    test(
+      "each process has its version, and each page has the versions of all live processes",
+      Effect.gen(function*() {
+        yield* Layer.build(worker)
+        const [own] = yield* until(processes, (rows) => rows.length === 1)
+        assert.deepInclude(own, { version: VERSION, liveVersions: [VERSION] })
+
+        yield* registerProcess(0)
+        yield* registerProcess(1, 10 * 60_000, { version: "0.0.7" })
+        const first = yield* Admin.processes.list({ limit: 1 })
+        const rows = [...first.items, ...(yield* Admin.processes.list({ cursor: first.cursor })).items]
+        assert.sameMembers(rows.map(({ version }) => version), ["0.1", "0.0.7", VERSION])
+        for (const { liveVersions } of rows) assert.deepStrictEqual(liveVersions, ["0.1", VERSION])
       })
     )
 

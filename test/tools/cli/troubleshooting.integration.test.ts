@@ -6,9 +6,11 @@ import { Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { readText } from "../../../scripts/portable.mjs"
+import { VERSION } from "../../../src/internal/base/platform/version.ts"
 import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
+import { registerProcess } from "../admin/otherProcess.ts"
 import { run } from "./run.ts"
 import { subcommandsOf } from "./subcommands.ts"
 
@@ -101,6 +103,18 @@ const cli = (filename: string, ...args: ReadonlyArray<string>) => {
   const tenant = args.join(" ") === "tenants list" || args[0] === "vacuum" ? [] : ["--tenant", "app"]
   return run([...args, "--store", `sqlite:${filename}`, ...tenant], { write: () => true })
 }
+
+it.live("the CLI shows the version of each process, and says when versions differ", () => {
+  const filename = path.join(folder, "versions.db")
+  return Effect.gen(function*() {
+    const list = cli(filename, "processes", "list")
+    assert.notInclude(yield* until(list, (text) => text.includes(`, effect-dgen ${VERSION}\n`)), "different versions")
+    yield* registerProcess(1)
+    const text = yield* list
+    assert.match(text, /^other:1 .*, effect-dgen 0\.1$/m)
+    assert.include(text, `different versions of effect-dgen: 0.1, ${VERSION}.`)
+  }).pipe(application(filename))
+})
 
 it.live("the CLI shows a tenant's problems, processes and durable actions, and finds a server", () => {
   const filename = path.join(folder, "live.db")

@@ -32,6 +32,7 @@ import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { VERSION } from "../../base/platform/version.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
@@ -174,7 +175,7 @@ export class ProcessRecordKeeper {
 
   /** Returns the value of the record. */
   encode(renewedMillis: number): Uint8Array {
-    const record = { ...identifyProcess(), startedMillis: this.#startedMillis, renewedMillis }
+    const record = { ...identifyProcess(), startedMillis: this.#startedMillis, renewedMillis, version: VERSION }
     const namesHeartbeat = this.hasRoles && !this.#isClosed
     return Records.value.encode(namesHeartbeat ? { ...record, heartbeat: Bytes.fromLatin1(this.heartbeat.id) } : record)
   }

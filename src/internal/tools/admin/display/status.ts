@@ -13,3 +13,14 @@ export const formatTypeStatus = (
   if (row.isTenantPaused) return "tenant paused"
   return row.hasNoWorker ? "no worker" : "active"
 }
+
+/** Returns the warning for a page of processes if the tenant's live processes run different versions of the library. */
+export const formatMixedVersions = (
+  processes: ReadonlyArray<{ readonly liveVersions: ReadonlyArray<string> }>
+): string | undefined => {
+  const versions = processes[0]?.liveVersions ?? []
+  return versions.length < 2
+    ? undefined
+    : `The live processes run different versions of effect-dgen: ${versions.join(", ")}. ` +
+      "Finish the deploy or the rollback before you rely on what the newer version has changed."
+}

@@ -32,7 +32,13 @@ import * as Operation from "../operation/operation.ts"
 import { adaptively, collect, ROWS_AT_A_TIME, runTransaction, transactionsAtATime } from "../operation/scan.ts"
 import { serverPageReader } from "../servers/list.ts"
 import { workflowOf } from "../shared/jobTypeNames.ts"
-import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "../shared/liveness.ts"
+import {
+  type ProcessRef,
+  readRegistry,
+  readRegistryFrom,
+  type RegisteredProcess,
+  type Registry
+} from "../shared/liveness.ts"
 
 /**
  * A process, as returned by `Admin.processes.list`.
@@ -40,6 +46,10 @@ import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registr
  * @stability unstable
  */
 export interface ProcessRow extends ProcessRef {
+  /** The version of effect-dgen that it runs. It is `"0.1"` for release 0.1 and earlier builds, which store no version. */
+  readonly version: string
+  /** The versions of the tenant's live processes, including those on other pages, in ascending order. */
+  readonly liveVersions: ReadonlyArray<string>
   /** When the process began to run its first server, worker or projection. */
   readonly startedAt: DateTime.Utc
   /** When it last sent a heartbeat, by its own clock. It sends one per minute. */
@@ -95,6 +105,12 @@ const rolesOf = ({ roles }: RegisteredProcess, kind: string): ReadonlyArray<Tupl
 const namesOf = (process: RegisteredProcess, kind: string) => rolesOf(process, kind).map(([name]) => String(name))
 
 const workerTypesOf = (process: RegisteredProcess) => rolesOf(process, "worker").map(([type]) => type!)
+
+const versionOf = ({ entry }: RegisteredProcess): string => sanitizeText(entry.version ?? "0.1", 64)
+
+const liveVersionsOf = (processes: ReadonlyArray<RegisteredProcess>): ReadonlyArray<string> =>
+  [...new Set(processes.filter(({ ref }) => ref.isAlive).map(versionOf))]
+    .sort((a, b) => a.localeCompare(b, "en", { numeric: true }))
 
 const readLocks = Effect.fnUntraced(function*(server: string) {
   const manifest = yield* runTransaction((tx) => readManifest(tx, server))
@@ -154,6 +170,8 @@ const list = Effect.fnUntraced(function*(
   const from = Cursor.narrow(Tuple.range([], prefix), prefix, options.cursor).begin
   const registry = yield* runTransaction((tx) => readRegistryFrom(tx, from))
   const page = registry.processes.slice(0, limit)
+  const fromStart = options.cursor === undefined ? registry : yield* runTransaction(readRegistry)
+  const liveVersions = liveVersionsOf([...fromStart.processes, ...registry.processes])
   const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
   const types = new Map(page.flatMap(workerTypesOf).map((type) => [printElement(type), type])).values()
   const concurrency = yield* transactionsAtATime
@@ -166,6 +184,8 @@ const list = Effect.fnUntraced(function*(
     const workers = workerTypesOf(process)
     return {
       ...process.ref,
+      version: versionOf(process),
+      liveVersions,
       startedAt: toDateTime(process.entry.startedMillis),
       heartbeatAt: toDateTime(process.entry.renewedMillis),
       hosts: namesOf(process, "host"),
@@ -203,7 +223,7 @@ export const processOperations = {
         `${row.name}  ${row.isAlive && !row.isLate ? "alive" : formatLiveness(row).toUpperCase()}, started ${
           formatAge(row.startedAt, now)
         } ago, ` +
-        `last heartbeat ${formatAge(row.heartbeatAt, now)} ago`,
+        `last heartbeat ${formatAge(row.heartbeatAt, now)} ago, effect-dgen ${row.version}`,
       hosts: row.hosts.join(", "),
       started: row.started.join(", "),
       jobs: row.jobTypes.map(({ text }) => text).join(", "),

@@ -3,6 +3,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
+import { formatMixedVersions } from "../../admin/display/status.ts"
 import { printElement } from "../../admin/display/tupleSyntax.ts"
 import { mostUrgentFirst } from "../../admin/display/urgency.ts"
 import type { ListOptions } from "../../admin/operation/listOptions.ts"
@@ -54,6 +55,8 @@ const processes = view(
         for (const line of String(text).split("\n")) yield* writeLine(`  ${title.padEnd(11)} ${line}`)
       }
     }
+    const mixedVersions = formatMixedVersions(items)
+    if (mixedVersions !== undefined) yield* writeLine(mixedVersions)
     if (items.length === 0) yield* writeLine("no process runs servers, workers or projections")
     if (items.some(({ isTruncated }) => isTruncated)) yield* writeNote("There may be more locks and leases.")
   })

@@ -1,5 +1,6 @@
 // The processes that use the tenant: whether they are alive, what they run, and which locks and leases they hold.
 import type { ComponentChildren } from "preact"
+import { formatMixedVersions } from "../../../admin/display/status.ts"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Card, Loaded, Page, Pager, RelativeTime } from "../components.tsx"
 import { jobTypeName, jobUrl, Liveness, ServerLink, SubjectLink, toJobRef, WORKFLOW_FAMILY } from "../links.tsx"
@@ -12,6 +13,7 @@ export const Processes = ({ route: { params } }: ViewProps) => (
     <Loaded polled={useOperation("processes.list", { cursor: params["cursor"], limit: MAX_PROCESSES })}>
       {({ cursor, items: rows, now }) => (
         <>
+          <MixedVersions rows={rows} />
           {rows.length > 0 ? null : (
             <Card title="Processes">
               <p class="empty">No process runs servers, workers or projections in this tenant.</p>
@@ -25,6 +27,11 @@ export const Processes = ({ route: { params } }: ViewProps) => (
   </Page>
 )
 
+const MixedVersions = ({ rows }: { readonly rows: ReadonlyArray<Row<"processes.list">> }) => {
+  const warning = formatMixedVersions(rows)
+  return warning === undefined ? null : <p class="hint" role="note">{warning}</p>
+}
+
 const workflowOf = ({ type: { json } }: Row<"processes.list">["leases"][number]): string | undefined =>
   Array.isArray(json) && json[0] === WORKFLOW_FAMILY ? String(json[1]) : undefined
 
@@ -37,7 +44,8 @@ const Process = ({ now, row }: { readonly row: Row<"processes.list">; readonly n
       note={
         <>
           <Liveness process={row} /> started <RelativeTime at={row.startedAt} now={now} />, last heartbeat{" "}
-          <RelativeTime at={row.heartbeatAt} now={now} /> · <span class="mono">{row.id.slice(0, 8)}</span>
+          <RelativeTime at={row.heartbeatAt} now={now} /> · effect-dgen {row.version} ·{" "}
+          <span class="mono">{row.id.slice(0, 8)}</span>
         </>
       }
     >
