@@ -1,8 +1,12 @@
-// Copies the version of package.json into the library's code, after `changeset version` has raised it.
+// Copies the version of package.json into the files that repeat it, after `changeset version` has raised it.
 import { writeFileSync } from "node:fs"
 import { readText } from "./portable.mjs"
 
-const FILE = "src/internal/base/platform/version.ts"
+const PLACES = {
+  "src/internal/base/platform/version.ts": /(?<=VERSION = ")[^"]+/g,
+  "package-lock.json": /(?<="name": "effect-dgen",\s+"version": ")[^"]+/g,
+  "README.md": /(?<=effect-dgen-)\d\S*(?=\.tgz)/g
+}
 
 const { version } = JSON.parse(readText("package.json"))
-writeFileSync(FILE, readText(FILE).replace(/(?<=VERSION = )".*"/, JSON.stringify(version)))
+for (const [file, place] of Object.entries(PLACES)) writeFileSync(file, readText(file).replace(place, version))
