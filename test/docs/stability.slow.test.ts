@@ -42,6 +42,8 @@ const IMPLEMENTATION_DETAILS = [
   // These files only count fibers, and name the installed version in an error.
   { files: /\/(?:handlers\/purity|effectCheck)\.ts$/, uses: "effect/Supervisor" },
   { files: /\/effectCheck\.ts$/, uses: "effect/Version" },
+  // This file only notices that a workflow's function draws an id.
+  { files: /\/randomDraws\.ts$/, uses: "effect/crypto/SecureRandom" },
   // This file only lists schemas, so that the library recognizes those that an application uses.
   { files: /\/transformingSchemas\.ts$/, uses: "effect/Schema." }
 ]
