@@ -64,7 +64,7 @@ import { record } from "../../definition/metrics.ts"
 import type { Behaviour, Options } from "../../definition/model.ts"
 import { prefetchHistory } from "../../features/history/storage.ts"
 import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
-import { declareState, undeclaredManifestKeys } from "../../storage/manifest.ts"
+import { declareState, undeclaredStateReads } from "../../storage/manifest.ts"
 import { restoreCurrentServer } from "../../storage/serverAccess.ts"
 import { decodeError, isFreeOfData, withServerIdentity } from "../../storage/state.ts"
 import type { Recipient } from "../../storage/target.ts"
@@ -192,7 +192,7 @@ const runCall = (
       () => [
         server.keys.header,
         server.keys.backoff,
-        ...undeclaredManifestKeys(tx, definition),
+        ...undeclaredStateReads(tx, definition),
         ...likelyStateReads(server, tx)
       ]
     ),
