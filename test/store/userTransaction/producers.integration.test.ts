@@ -3,7 +3,6 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, type Transaction } from "effect-dgen"
 import { DurableDeferred, Workflow } from "effect/workflow"
-import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { run as runAsAdmin } from "../../backend/postgres/support.ts"
 import { CHANGES, EXISTENCE_READS } from "../../jobs/existence.ts"
 import { acceptNow } from "../../jobs/support.ts"
@@ -172,8 +171,8 @@ for (const [name, operation] of Object.entries(BULK_OPERATIONS)) {
           yield* run("COMMIT")
           return { statements, passes }
         })
-        // A layer's first `callTx` would also read whether the tenant is paused.
-        yield* (yield* CurrentTenant).gate.follow
+        // A layer's first `callTx` also reads whether the tenant is paused, and stores the fields of its release.
+        yield* count(1)
         const [few, many] = [yield* count(50), yield* count(400)]
         assert.deepStrictEqual(many, few)
       })
