@@ -225,6 +225,8 @@ const timeBeside = (
     const run = (body: Effect.Effect<Body>) => Effect.flatMap(body, Tenant.transact)
     const all = Effect.replicateEffect(run(makeBody), 300, { concurrency: callers })
     const program = Effect.gen(function*() {
+      // The first transactions of a process conflict on the manifest, and their servers would then count as contended.
+      yield* run(makeBody)
       if (other) yield* Effect.replicateEffect(Effect.forkChild(Effect.forever(Effect.ignore(run(other)))), others)
       yield* all
       return yield* durationOf(all)
