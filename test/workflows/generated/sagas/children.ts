@@ -26,6 +26,15 @@ const withoutForeignName = (node: Node, siblings: ReadonlyArray<Node>): Node => 
   return siblings.some(({ name }) => name === node.reusedName) ? node : { kind: node.kind, name: node.name }
 }
 
+/**
+ * A request that lingers must be listed because its rival has replaced it. This returns whether the rival can now win without
+ * doing its work: it races an added sleep, or leaves its child to a fork.
+ */
+const mayWinIdle = (rival: Node): boolean =>
+  nodesOf(rival).some((node) =>
+    node.kind === "child" ? node.style.startsWith("fork") : "parts" in node && node.name.startsWith("k")
+  )
+
 export const generateWithChildren = (seed: number): Saga => {
   const random = new SeededRandom(seed, 23)
   const pick = <const A>(...values: ReadonlyArray<A>): A => values[random.between(0, values.length - 1)]!
@@ -45,7 +54,8 @@ export const generateWithChildren = (seed: number): Saga => {
     const inner = depth + (node.kind === "child" ? 1 : 0)
     const probability = inner >= MAX_DEPTH ? 0 : node.kind === "sequence" || node.kind === "child" ? 0.3 : 0.7
     const parts = node.parts.map((part) => random.chance(probability) ? toChild(part, inner) : convert(part, inner))
-    const converted = { ...node, parts: parts.map((part) => withoutForeignName(part, parts)) } as Node
+    const lingers = "lingers" in node && node.lingers && !mayWinIdle(parts[1]!)
+    const converted = { ...node, lingers, parts: parts.map((part) => withoutForeignName(part, parts)) } as Node
     // Only around children, because an error handler would hide the parent's own requests from its result.
     const isHandled = node.kind === "all" && parts.every(({ kind }) => kind === "child") && random.chance(0.5)
     return isHandled ? { kind: "afterError", name: name(), parts: [converted, sleep()] } : converted
