@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenWorkflow } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
-import { controlledProcess } from "../support/commits.ts"
+import { controlledProcess, LEASE } from "../support/commits.ts"
 import { race } from "../support/races.ts"
 
 const Unlimited = Workflow.make("Order", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })
@@ -25,7 +25,7 @@ const startWorker = Effect.fnUntraced(function*(concurrency: number = 1, limits:
 
 race("a start that conflicts gives its slot back", function*() {
   const { fail, shipped, start } = yield* startWorker()
-  const { reached } = yield* fail("Conflict", "lease")
+  const { reached } = yield* fail("Conflict", LEASE)
   yield* Effect.all([start("a"), reached, Effect.sleep(500)])
   assert.deepStrictEqual(shipped, ["a"])
 })
@@ -39,9 +39,9 @@ race("an execution that has found no free slot runs after the one that had it", 
 race("an execution that has found the slot reserved runs after the start that had it has conflicted", function*() {
   const store = yield* controlledProcess
   const { hold, shipped, start } = yield* Effect.provideService(startWorker(), Backend.Backend, store.backend)
-  const first = yield* hold("lease")
+  const first = yield* hold(LEASE)
   yield* Effect.all([Effect.forkChild(start("a")), first.reached, start("b"), Effect.sleep(10)])
-  yield* Effect.all([store.fail("Conflict", "lease"), first.release, Effect.sleep(500)])
+  yield* Effect.all([store.fail("Conflict", LEASE), first.release, Effect.sleep(500)])
   assert.sameMembers(shipped, ["a", "b"])
 })
 

@@ -11,6 +11,7 @@ import {
   controlledProcess,
   failWith,
   interceptCommits,
+  LEASE,
   setting
 } from "../support/commits.ts"
 import { backUp, race } from "../support/races.ts"
@@ -222,7 +223,7 @@ describe("outcomes", () => {
 
   race("jobs whose common completion conflicts all finish after one run", function*() {
     const process = yield* Effect.andThen(addJobs(work, NO_KEY, 20), controlledProcess)
-    const completion = yield* process.fail("Conflict", clearing("lease"))
+    const completion = yield* process.fail("Conflict", clearing(LEASE))
     let runs = 0
     yield* process.run(openLayer(work.layerWorker(() => Effect.sync(() => void runs++), { concurrency: 20 })))
     yield* Effect.all([completion.reached, Effect.sleep(200), addJobs(work, NO_KEY), Effect.sleep(200)])
@@ -247,7 +248,7 @@ describe("outcomes", () => {
 
   race("a job does not start, and keeps its only attempt, if its tenant is paused during its claim", function*() {
     const process = yield* Effect.andThen(add("a"), controlledProcess)
-    const claim = yield* process.hold("lease")
+    const claim = yield* process.hold(LEASE)
     yield* process.run(openLayer(makeWork({ maxAttempts: 1 }).layerWorker(() => Effect.void)))
     yield* Effect.all([claim.reached, transact(Admin.tenants.pause()), Effect.sleep(100), claim.release])
     assert.strictEqual(yield* Effect.delay(transact(work.getState("a")), 100), "pending")

@@ -6,7 +6,7 @@ import { getModel } from "../../src/internal/jobs/definition/model.ts"
 import { cleanKeys, type KeyWork } from "../../src/internal/jobs/maintenance/keyCleaner.ts"
 import { retainTypeRuntime } from "../../src/internal/jobs/maintenance/typeRuntime.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { clearing, type CommitHook, controlledProcess, interceptCommits, overtake } from "../support/commits.ts"
+import { clearing, type CommitHook, controlledProcess, interceptCommits, LEASE, overtake } from "../support/commits.ts"
 import { race } from "../support/races.ts"
 import { untilTrue } from "../support/until.ts"
 import { acceptAll, addJobs, makeWork, type Work } from "./queues.ts"
@@ -28,7 +28,7 @@ describe("claims", () => {
       // The first `accept` stores the type's retention, over which the two claims would conflict anyway.
       yield* Effect.andThen(acceptNow(work), addJobs(work, "key", 2))
       const rival = Effect.andThen(addJobs(work, "key", 1, { priority: 1 }), acceptNow(work))
-      yield* overtake(acceptNow(work), rival, "lease")
+      yield* overtake(acceptNow(work), rival, LEASE)
       assert.strictEqual((yield* transact(work.counts)).running, 1)
     })
   }
@@ -37,7 +37,7 @@ describe("claims", () => {
     const work = makeWork()
     const limitTo = (maxRunning: number) => transact(work.setLimits({ concurrencyKey: "key", maxRunning }))
     yield* Effect.all([limitTo(5), addJobs(work, "key", 3), acceptNow(work)])
-    yield* overtake(acceptNow(work), limitTo(1), "lease")
+    yield* overtake(acceptNow(work), limitTo(1), LEASE)
     assert.strictEqual((yield* transact(work.counts)).running, 1)
   })
 
@@ -46,7 +46,7 @@ describe("claims", () => {
       const work = makeWork()
       yield* Effect.andThen(acceptNow(work), addJobs(work, "key"))
       const scheduledAt = job === "a scheduled job" ? yield* Clock.currentTimeMillis : undefined
-      yield* overtake(acceptNow(work), addJobs(work, "key", 1, { scheduledAt }), "lease")
+      yield* overtake(acceptNow(work), addJobs(work, "key", 1, { scheduledAt }), LEASE)
       assert.isDefined(yield* acceptNow(work))
     })
   }
@@ -54,7 +54,7 @@ describe("claims", () => {
   race("a claim obeys a pause that began before its commit", function*() {
     const work = makeWork()
     yield* addJobs(work, "key")
-    const [job] = yield* overtake(acceptNow(work), transact(work.pause), "lease")
+    const [job] = yield* overtake(acceptNow(work), transact(work.pause), LEASE)
     assert.isUndefined(job)
   })
 })
@@ -207,7 +207,7 @@ describe("leases", () => {
 
   race("the outcome of an earlier run does not finish the next run", function*() {
     yield* add("a")
-    const [, job] = yield* overtake(openLayer(work.layerWorker(() => Effect.void)), takeOver, clearing("lease"))
+    const [, job] = yield* overtake(openLayer(work.layerWorker(() => Effect.void)), takeOver, clearing(LEASE))
     yield* Effect.sleep(100)
     yield* transact(work.finish(job!))
   })
@@ -261,7 +261,7 @@ describe("leases", () => {
     }
     const worker = work.layerWorker(({ id }) => Effect.sync(() => void started.push(id)), { concurrency: 2 })
     yield* process.run(Effect.provideService(openLayer(worker), Clock.Clock, blocked))
-    const claim = yield* Effect.delay(process.hold("lease"), 10)
+    const claim = yield* Effect.delay(process.hold(LEASE), 10)
     yield* Effect.andThen(add("a", "b"), claim.reached)
     const early = yield* process.whileAsleep(
       Effect.map(Effect.andThen(claim.release, Effect.sleep(100)), () => [...started])
@@ -271,7 +271,7 @@ describe("leases", () => {
 
   race("a handler does not start if its lease has expired before the claim is acknowledged", function*() {
     const worker = yield* startWorker
-    const claim = yield* worker.holdDurability("lease")
+    const claim = yield* worker.holdDurability(LEASE)
     yield* Effect.andThen(add("a"), claim.reached)
     const next = yield* startWorker
     yield* untilTrue(() => next.runs.length > 0)
@@ -293,14 +293,14 @@ describe("leases", () => {
   race("an owner keeps a lease that it renews before the rescuer commits", function*() {
     const process = yield* controlledProcess
     const job = yield* Effect.andThen(add("a"), process.run(acceptNow(work)))
-    const rescue = yield* process.hold(clearing("lease"))
+    const rescue = yield* process.hold(clearing(LEASE))
     yield* Effect.all([rescue.reached, transact(work.update(job!)), rescue.release, transact(work.finish(job!))])
   })
 
   race("an owner keeps a lease that it may have failed to renew because the store refused writes", function*() {
     const process = yield* controlledProcess
     const job = yield* Effect.andThen(add("a"), process.run(acceptNow(work)))
-    const rescue = yield* process.fail("Unavailable", clearing("lease"))
+    const rescue = yield* process.fail("Unavailable", clearing(LEASE))
     yield* Effect.all([rescue.reached, Effect.sleep(700), transact(work.finish(job!))])
   })
 

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Fiber, Option, Schema } from "effect"
 import { Backend, Jobs, Tenant } from "effect-dgen"
-import { controlledProcess, failWith, interceptCommits } from "../support/commits.ts"
+import { controlledProcess, failWith, interceptCommits, LEASE } from "../support/commits.ts"
 import { race } from "../support/races.ts"
 import { withClockOffset } from "../support/setClock.ts"
 import { acceptAll, addJobs, customers, makeWork, NO_KEY, Runs } from "./queues.ts"
@@ -20,7 +20,7 @@ describe("a job with a concurrency key", () => {
 
   race("it starts although conflicts have made claims take the jobs of its key out of order", function*() {
     const process = yield* Effect.andThen(addJobs(work, "key", 5), controlledProcess)
-    const claim = yield* process.hold("lease")
+    const claim = yield* process.hold(LEASE)
     const loser = yield* Effect.forkChild(process.run(acceptAll(work)))
     yield* Effect.all([claim.reached, acceptNow(work), claim.release])
     assert.lengthOf(yield* Fiber.join(loser), 4)
@@ -63,7 +63,7 @@ describe("accept", () => {
 
   race("it releases a job whose claim commits after the caller was interrupted", function*() {
     const process = yield* Effect.andThen(addJobs(work, NO_KEY), controlledProcess)
-    const claim = yield* process.hold("lease")
+    const claim = yield* process.hold(LEASE)
     const caller = yield* Effect.forkChild(process.run(work.accept()))
     yield* Effect.all([claim.reached, Fiber.interrupt(caller), claim.release, Effect.sleep(10)])
     assert.strictEqual((yield* acceptNow(work))?.attempt, 1)
@@ -90,7 +90,7 @@ describe("a worker", () => {
       const work = makeWork({ leaseTimeout: 500, maxAttempts: 2 })
       yield* Effect.all([addJobs(work, NO_KEY, 2), acceptNow(work), acceptNow(work), Effect.sleep(1_000)])
       const process = yield* controlledProcess
-      const claim = yield* process.fail(reason, "lease")
+      const claim = yield* process.fail(reason, LEASE)
       yield* Effect.all([
         process.run(openLayer(work.layerWorker(() => Effect.void))),
         claim.reached,

@@ -28,6 +28,9 @@ export const failWith = (reason: Reason): Effect.Effect<never, BackendError.Back
 /** Chooses a commit by one of its writes. A string or bytes must occur in the key or in the value of that write. */
 export type Choice = string | Uint8Array | ((write: Backend.Mutation) => boolean)
 
+/** Chooses a row of the table of leases. The bare word also occurs in the name of the table of releases. */
+export const LEASE = "\x02lease\0"
+
 const matches = (choice: Choice, write: Backend.Mutation): boolean =>
   typeof choice === "function"
     ? choice(write)

@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
-import { clearing } from "../support/commits.ts"
+import { clearing, LEASE } from "../support/commits.ts"
 import { backUp, race } from "../support/races.ts"
 import { untilTrue } from "../support/until.ts"
 import { requeue, startControlled } from "./controlled.ts"
@@ -63,7 +63,7 @@ for (const [event, body] of Object.entries(events)) {
 
 race("a signal that arrives while its execution is being suspended wakes it", function*() {
   const worker = yield* startWorker(awaitSignal("approve"))
-  const held = yield* worker.hold(clearing("lease"))
+  const held = yield* worker.hold(clearing(LEASE))
   const approve = Effect.provide(signal("approve"), DgenWorkflow.layer())
   yield* Effect.all([worker.run(start()), held.reached, approve, held.release])
   assert.strictEqual(yield* Effect.timeout(worker.run(Flow.execute({ n: 1 })), "1 minute"), "approve")

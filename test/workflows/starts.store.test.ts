@@ -6,6 +6,7 @@ import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { LEASE } from "../support/commits.ts"
 import { outlastingStore } from "../support/suiteTime.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { makeGauge } from "./observe.ts"
@@ -84,7 +85,7 @@ workflowSuite("starts", (test) => {
       )
       for (const n of [0, 1]) {
         const [claimed, reply] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
-        delayReply("lease", Effect.andThen(claimed.open, reply.await))
+        delayReply(LEASE, Effect.andThen(claimed.open, reply.await))
         const id = yield* Flow.execute({ n }, { discard: true })
         yield* Effect.all([claimed.await, n === 0 ? Flow.interrupt(id) : openGate(Flow, n), reply.open])
         const exit = yield* Effect.exit(Flow.execute({ n }))
