@@ -22,6 +22,8 @@ const PERMANENT = [
   "d * index * watch",
   "d * log",
   "d * manifest",
+  "d * releases",
+  "d * stateReleases",
   "d * watch",
   "e * projection receiver",
   "e * projection row",
@@ -34,6 +36,7 @@ const PERMANENT = [
   "j * deadRetention",
   "j * fields",
   "j * manifest",
+  "j * releases",
   "j * retention",
   "j * watch"
 ]
