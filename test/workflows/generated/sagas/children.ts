@@ -54,8 +54,8 @@ export const generateWithChildren = (seed: number): Saga => {
     const inner = depth + (node.kind === "child" ? 1 : 0)
     const probability = inner >= MAX_DEPTH ? 0 : node.kind === "sequence" || node.kind === "child" ? 0.3 : 0.7
     const parts = node.parts.map((part) => random.chance(probability) ? toChild(part, inner) : convert(part, inner))
-    const lingers = "lingers" in node && node.lingers && !mayWinIdle(parts[1]!)
-    const converted = { ...node, lingers, parts: parts.map((part) => withoutForeignName(part, parts)) } as Node
+    const choice = "lingers" in node && mayWinIdle(parts[1]!) ? { lingers: false } : {}
+    const converted = { ...node, ...choice, parts: parts.map((part) => withoutForeignName(part, parts)) } as Node
     // Only around children, because an error handler would hide the parent's own requests from its result.
     const isHandled = node.kind === "all" && parts.every(({ kind }) => kind === "child") && random.chance(0.5)
     return isHandled ? { kind: "afterError", name: name(), parts: [converted, sleep()] } : converted
