@@ -20,8 +20,11 @@ const settle = Effect.fnUntraced(function*({ journal, provider, saga }: Desk, ex
   }
   // The operator decides nothing about a child that has succeeded, and only notes that the tools have named it.
   for (const { text } of unsettled.cutOff.filter(({ name }) => name === Child._tag)) {
-    const { idempotencyKey } = yield* Tenant.transact(Admin.workflows.get(Child._tag, /[\da-f]{32}/.exec(text)![0]))
-    journal.push({ kind: "listed", execution, name: idempotencyKey!.split("/").at(-1)! })
+    // The tools also name the child that a detached fork had not started, which does not exist.
+    const child = yield* Tenant.transact(Admin.workflows.get(Child._tag, /[\da-f]{32}/.exec(text)![0])).pipe(
+      Effect.catchIf((error) => error._tag === "NameNotFound" && text.includes("detached fork"), () => Effect.undefined)
+    )
+    if (child !== undefined) journal.push({ kind: "listed", execution, name: child.idempotencyKey!.split("/").at(-1)! })
   }
   const cutOff = unsettled.cutOff.filter(({ name }) => name !== Child._tag).map(({ name, text }) => ({
     name,
