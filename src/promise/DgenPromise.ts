@@ -29,7 +29,7 @@ import type {
   WorkflowClient
 } from "../internal/adapters/promise/types.ts"
 import { runClean } from "../internal/base/platform/asyncContext.ts"
-import { isTenantMap } from "../internal/store/tenant/tenantMap.ts"
+import { isTenantMap } from "../internal/store/lifecycle/tenantMap.ts"
 import { CurrentWorkerGroup, WorkerGroup } from "../internal/store/tenant/workerGroup.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"

@@ -5,7 +5,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema } from "effect"
 import { Backend, type BackendError, DgenQueue, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
-import { userPrefix } from "../../src/internal/store/tenant/layout.ts"
+import { userPrefix } from "../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { overwrite } from "../server/support.ts"

@@ -5,7 +5,7 @@ import { type Backend, type BackendError, type Jobs, Tenant, Tuple } from "effec
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { getModel } from "../../src/internal/jobs/definition/model.ts"
 import * as Listing from "../../src/internal/jobs/operations/list.ts"
-import { libraryPrefix, processesPrefix } from "../../src/internal/store/tenant/layout.ts"
+import { libraryPrefix, processesPrefix } from "../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { tracked } from "../support/idle.ts"

@@ -1,7 +1,7 @@
 /** Holds, fails or loses chosen commits, so that a test can put a race or a crash exactly where it wants one. */
 import { Effect, Exit, Fiber, Latch, Layer, Scope } from "effect"
 import { Backend, BackendError, Tenant } from "effect-dgen"
-import { CommitMarkers } from "../../src/internal/store/processes/processTables.ts"
+import { CommitMarkers } from "../../src/internal/store/keys/processTables.ts"
 import { type CommitHook, interceptCommits } from "./interceptCommits.ts"
 import { inTable, mustMatch } from "./matchers.ts"
 

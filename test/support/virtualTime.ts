@@ -6,8 +6,8 @@
 import { Clock, Context, Duration, Effect } from "effect"
 import { WebCrypto } from "effect/crypto/WebCrypto"
 import { TestClock } from "effect/testing"
-import { makeWebCrypto } from "../../src/internal/base/platform/webCrypto.ts"
 import { asVirtual, makeClock } from "../../src/internal/base/time/clock.ts"
+import { makeWebCrypto } from "../../src/internal/base/time/webCrypto.ts"
 import { currentOperations, idle, isRetrying, observeIterations } from "./idle.ts"
 
 /** Virtual time does not wait for the real digest, with which Effect computes the id of a workflow execution. */

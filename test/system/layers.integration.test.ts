@@ -9,9 +9,9 @@ import { assert, it, onTestFinished } from "vitest"
 const root = path.join(import.meta.dirname, "../..")
 
 const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules: Array<string>]> = [
-  ["internal/base/a.ts", `import { a } from "../backend/a.ts"`, "base-imports-downward"],
-  ["internal/backend/a.ts", `import type { A } from "../store/a.ts"`, "backend-imports-downward"],
-  ["internal/store/a.ts", `const load = () => import("../queue/a.ts")`, "store-imports-downward"],
+  ["internal/base/time/a.ts", `import { a } from "../../backend/a.ts"`, "base-imports-downward"],
+  ["internal/backend/a.ts", `import type { A } from "../store/tenant/a.ts"`, "backend-imports-downward"],
+  ["internal/store/tenant/a.ts", `const load = () => import("../../queue/a.ts")`, "store-imports-downward"],
   ["internal/queue/a.ts", `type A = import("../jobs/worker/a.ts").A`, "queue-imports-downward"],
   ["internal/jobs/worker/a.ts", `export * from "../../server/api/a.ts"`, "jobs-imports-downward"],
   ["internal/server/api/a.ts", `export type { A } from "../../workflows/client/a.ts"`, "server-imports-downward"],
@@ -19,7 +19,7 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
   ["internal/adapters/a.ts", `import "../../Admin.ts"`, "adapters-imports-downward"],
   ["Tuple.ts", `import "./internal/jobs/worker/a.ts"`, "base-imports-downward"],
   ["Admin.ts", `import "node:fs"`],
-  ["Jobs.ts", `import "./internal/base/a.ts"`],
+  ["Jobs.ts", `import "./internal/base/time/a.ts"`],
   ["internal/tools/a.tsx", `import type { B } from "./b.ts"; const a = <p />`, "no-cycles"],
   ["internal/tools/b.ts", `import type { A } from "./a.tsx"`],
   // The dashboard's page has its own TypeScript project, which the build of the library excludes.
@@ -78,6 +78,8 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
   ["internal/server/core/other/a.ts", "", "every-server-core-module-has-a-folder"],
   ["internal/server/a.ts", "", "every-server-module-has-a-folder"],
   ["internal/server/ninth/a.ts", "", "every-server-module-has-a-folder"],
+  ["internal/base/platform/a.ts", `import type { A } from "../time/a.ts"`, "base-platform-imports-downward"],
+  ["internal/store/watches/a.ts", `import type { A } from "../tenant/a.ts"`, "store-watches-imports-downward"],
   ["internal/jobs/storage/a.ts", `import type { A } from "../worker/a.ts"`, "jobs-storage-imports-downward"],
   ["internal/workflows/run/a.ts", `import type { A } from "../client/a.ts"`, "workflows-run-imports-downward"],
   ["internal/tools/admin/jobs/a.ts", `import type { A } from "../problems/a.ts"`, "tools-admin-jobs-imports-downward"],

@@ -4,7 +4,7 @@ import { Cause, Effect, Exit, Latch, Layer, Option, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { WebCrypto } from "effect/crypto/WebCrypto"
 import { Activity, DurableClock, DurableDeferred } from "effect/workflow"
-import { makeWebCrypto } from "../../src/internal/base/platform/webCrypto.ts"
+import { makeWebCrypto } from "../../src/internal/base/time/webCrypto.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { untilTrue } from "../support/until.ts"
 import {

@@ -1,13 +1,13 @@
 /**
  * Logs a warning if casts or timers wait for hosted servers, but no process hosts their definition, as when someone has
  * forgotten `layerHost`. A call would time out, but the sender of a cast waits for nothing, so the mistake would go
- * unnoticed. `store/processes/missingRole.ts` repeats the check in the background, and logs the warning.
+ * unnoticed. `store/roles/missingRole.ts` repeats the check in the background, and logs the warning.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { CurrentLocalHosts } from "../store/messaging/localHosts.ts"
-import { expectRole, type Finding } from "../store/processes/missingRole.ts"
+import { expectRole, type Finding } from "../store/roles/missingRole.ts"
 import { isPausedIn } from "../store/tenant/workGate.ts"
 import type { Attempt, Keyspace } from "../store/transaction/attempt/attempt.ts"
 import { getIndexKeys, type IndexKeys, ReadyMarkers } from "./readyIndex.ts"

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Effect, Fiber, Logger, Random, Schedule } from "effect"
 import { TestClock } from "effect/testing"
-import { backgroundLoop, type RetryOptions } from "../../../src/internal/base/runtime/backgroundLoop.ts"
+import { backgroundLoop, type RetryOptions } from "../../../src/internal/base/background/backgroundLoop.ts"
 
 /** Runs the steps in a loop for a minute, and returns the time of each step and the level of each log line. */
 const runSteps = Effect.fnUntraced(function*(

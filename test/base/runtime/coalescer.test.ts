@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Logger, Scope } from "effect"
 import { TestClock } from "effect/testing"
-import { Coalescer, KeyedTasks } from "../../../src/internal/base/runtime/coalescer.ts"
+import { Coalescer, KeyedTasks } from "../../../src/internal/base/background/coalescer.ts"
 
 /** Adds requests at once, and returns the batches that ran within a minute. */
 const batchesOf = Effect.fnUntraced(function*(

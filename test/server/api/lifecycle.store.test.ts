@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schema, Scope } from "effect"
 import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
-import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { libraryPrefix } from "../../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { pushRaw } from "../../support/rawQueue.ts"
 import { storeSuite } from "../../support/storeSuite.ts"

@@ -5,7 +5,7 @@
 import { Context, type Duration, Effect, Layer, Schema } from "effect"
 import { DgenServer, type Tenant, Tuple } from "effect-dgen"
 import { inSubtree } from "../../../src/internal/base/encoding/tuple/ranges.ts"
-import { libraryPrefix, processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { libraryPrefix, processesPrefix } from "../../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { startConsumer } from "../startConsumer.ts"
 import { fastRestart, rowsUnder } from "../support.ts"

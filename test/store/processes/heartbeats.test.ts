@@ -3,12 +3,12 @@ import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Latch } from "effect"
 import { Backend, BackendError } from "effect-dgen"
 import { RESERVED_PREFIX } from "../../../src/internal/backend/shared/directory.ts"
+import { Heartbeats } from "../../../src/internal/store/keys/processTables.ts"
 import {
   BackendHeartbeat,
   readHeartbeats,
   readSequence
 } from "../../../src/internal/store/processes/backendHeartbeat.ts"
-import { Heartbeats } from "../../../src/internal/store/processes/processTables.ts"
 import { controlledProcess, failWith, interceptCommits } from "../../support/commits.ts"
 import { bytes, text } from "../../support/driver.ts"
 import { backgroundStep, backUp, race } from "../../support/races.ts"

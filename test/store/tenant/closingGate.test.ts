@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer } from "effect"
 import { Admin, Backend, MemoryBackend, Tenant, Transaction } from "effect-dgen"
-import { Pause } from "../../../src/internal/store/tenant/layout.ts"
+import { Pause } from "../../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { startSweeper } from "../../../src/internal/store/tenant/sweeper.ts"
 import { setPaused } from "../../../src/internal/store/tenant/workGate.ts"

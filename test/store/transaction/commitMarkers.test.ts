@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Stream } from "effect"
 import { Admin, Backend, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { processesPrefix } from "../../../src/internal/store/keys/layout.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 
 const store = Layer.provide(

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, Latch } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { libraryPrefix } from "../../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
 import { encode } from "../../../src/internal/store/transaction/contention/backoffRequest.ts"

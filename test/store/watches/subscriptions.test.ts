@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Array, Effect, Fiber, Latch, Stream } from "effect"
 import { BackendError, Tuple } from "effect-dgen"
-import * as Feed from "../../../src/internal/store/watches/feed.ts"
+import * as Feed from "../../../src/internal/store/tenant/feed.ts"
 import { subscribeToKey } from "../../../src/internal/store/watches/keyWatcher.ts"
 import { failWith } from "../../support/commits.ts"
 import { outcome } from "../../support/driver.ts"

@@ -20,7 +20,7 @@ import { WaitingActions } from "../../../src/internal/server/features/outbox/lay
 import { place } from "../../../src/internal/server/hosting/placement.ts"
 import { pack } from "../../../src/internal/server/state/packs.ts"
 import { Agendas, EMPTY } from "../../../src/internal/server/storage/agenda/row.ts"
-import { Heartbeats } from "../../../src/internal/store/processes/processTables.ts"
+import { Heartbeats } from "../../../src/internal/store/keys/processTables.ts"
 import { fitToKey } from "../../../src/internal/workflows/definition/fitToKey.ts"
 import { toKey } from "../../../src/internal/workflows/run/idempotencyKeys.ts"
 import { STATUSES } from "../../../src/internal/workflows/storage/layout.ts"

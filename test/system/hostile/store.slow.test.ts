@@ -6,9 +6,9 @@ import type { SeededRandom } from "../../../src/internal/backend/memory/simulati
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import * as Envelopes from "../../../src/internal/queue/envelope.ts"
 import { DeadLetterRows } from "../../../src/internal/queue/layout.ts"
-import { Records, Replies } from "../../../src/internal/store/processes/processTables.ts"
+import { processesPrefix } from "../../../src/internal/store/keys/layout.ts"
+import { Records, Replies } from "../../../src/internal/store/keys/processTables.ts"
 import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
-import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import {
   fastRestart,

@@ -1,6 +1,6 @@
 import { Effect } from "effect"
 import { Tenant, Tuple } from "effect-dgen"
-import { type ProcessRecord, Records, Roles } from "../../../src/internal/store/processes/processTables.ts"
+import { type ProcessRecord, Records, Roles } from "../../../src/internal/store/keys/processTables.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 
 /** Stores the rows of a process named `other:PID`. Without a `version`, they are those that release 0.1 writes. */

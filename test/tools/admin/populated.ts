@@ -2,7 +2,7 @@
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, type Tuple } from "effect-dgen"
 import { endOfRawPrefix } from "../../../src/internal/base/encoding/tuple/ranges.ts"
-import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { processesPrefix } from "../../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { until } from "../../server/support.ts"
 

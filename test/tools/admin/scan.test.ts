@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { withRole } from "../../../src/internal/store/processes/registry.ts"
+import { withRole } from "../../../src/internal/store/roles/registry.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../src/internal/store/tenant/service.ts"
 import { scheduleOperations } from "../../../src/internal/tools/admin/jobs/schedules.ts"
 import { adaptively, collect } from "../../../src/internal/tools/admin/operation/scan.ts"

@@ -14,7 +14,7 @@ import {
 } from "effect-dgen"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
-import { copyKey } from "../../../src/internal/store/tenant/layout.ts"
+import { copyKey } from "../../../src/internal/store/keys/layout.ts"
 import { copy, type CopyEndpoint, type CopyProgress } from "../../../src/internal/tools/cli/maintenance/copy.ts"
 import * as ProgressBar from "../../../src/internal/tools/cli/maintenance/copyProgress.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"

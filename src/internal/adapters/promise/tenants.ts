@@ -5,7 +5,7 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Stream from "effect/Stream"
-import type { TenantMap } from "../../store/tenant/tenantMap.ts"
+import type { TenantMap } from "../../store/lifecycle/tenantMap.ts"
 import type { Bridge } from "./bridge.ts"
 
 /** Each operation looks the tenant up, so the bridge stays usable if the tenant is created later, or again. */

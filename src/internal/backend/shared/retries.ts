@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
+import { applyJitter } from "../../base/background/backgroundLoop.ts"
 import { sleepAfterContention } from "../../base/time/clock.ts"
 
 /** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */

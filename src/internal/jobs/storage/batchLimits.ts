@@ -6,7 +6,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import { cappedBackoff, type RetryOptions, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import { cappedBackoff, type RetryOptions, retryUntilSuccess } from "../../base/background/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { isCausedByTransaction } from "../../store/transaction/failures.ts"

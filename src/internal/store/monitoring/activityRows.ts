@@ -17,10 +17,10 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { libraryPrefix } from "../keys/layout.ts"
 import * as Key from "../table/key.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
-import { libraryPrefix } from "../tenant/layout.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 
 /** The fields in their stored order. A field whose name begins with `max` is a maximum, and any other is a sum. */

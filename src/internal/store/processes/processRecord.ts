@@ -37,13 +37,13 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import { completesWithin } from "../../base/time/clock.ts"
+import { processesPrefix, registryPrefix } from "../keys/layout.ts"
+import { identifyProcess, Process, type ProcessRecord, Records, Roles } from "../keys/processTables.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../table/limits.ts"
-import { processesPrefix, registryPrefix } from "../tenant/layout.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import * as Heartbeat from "./backendHeartbeat.ts"
-import { identifyProcess, Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
 
 const RENEWAL_MILLIS = 10 * 60_000
 

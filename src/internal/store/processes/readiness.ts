@@ -31,12 +31,12 @@ import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
+import { Probe } from "../keys/processTables.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isLostQuery } from "../transaction/failures.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
 import { BackendHeartbeat, type HeartbeatUser, reservedTarget } from "./backendHeartbeat.ts"
-import { Probe } from "./processTables.ts"
 
 /** The interval of the heartbeats after a loss, and the time within which a prompt one is committed. */
 const HEARTBEAT_MILLIS = 1_000

@@ -5,7 +5,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import { formatJson } from "../../base/encoding/tuple/syntax.ts"
-import { isPathName } from "./layout.ts"
+import { isPathName } from "../keys/layout.ts"
 
 /**
  * Maximum size in bytes of a packed path. The path is stored inside a key, so it must leave room for the store's

@@ -14,7 +14,7 @@ import type { Keyspace } from "../transaction/attempt/attempt.ts"
 
 const TENANTS_PER_MINUTE = 5
 
-/** The number of a backend's tenant layers that have background work (`store/processes/registry.ts`). */
+/** The number of a backend's tenant layers that have background work (`store/roles/registry.ts`). */
 export const pollingTenants = memoizeAcrossCopies("pollingTenants", (_backend: Keyspace["backend"]) => ({ count: 0 }))
 
 export type PollTarget = Pick<Keyspace, "backend" | "prefix"> & {

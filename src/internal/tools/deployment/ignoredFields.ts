@@ -3,8 +3,8 @@
  * renamed to `comment`, old values still decode, but without their note, so decoding alone would not show the problem.
  */
 import type * as Schema from "effect/Schema"
+import { formatFieldPath } from "../../base/display/fieldPath.ts"
 import { getSchemaShape, visitUnknownFields } from "../../base/encoding/unknownFields.ts"
-import { formatFieldPath } from "../../base/redaction/fieldPath.ts"
 import type { Problem } from "./report.ts"
 
 /** Maximum number of fields that are named for one value. */

@@ -1,10 +1,10 @@
 /**
  * Retries the engine's transactions while the store fails, because Effect's workflow API has no error for that. Unlike
- * background work (`base/runtime/backgroundLoop.ts`), they must end at a permanent failure and at an error of their body.
+ * background work (`base/background/backgroundLoop.ts`), they must end at a permanent failure and at an error of their body.
  */
 import * as Effect from "effect/Effect"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
-import { jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
+import { jitteredMillis } from "../../base/background/backgroundLoop.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"

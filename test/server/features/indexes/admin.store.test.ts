@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber } from "effect"
 import { Admin, Tenant, Tuple } from "effect-dgen"
-import { libraryPrefix } from "../../../../src/internal/store/tenant/layout.ts"
+import { libraryPrefix } from "../../../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { conflict, inTenant, interceptedTenant, makeTests, overwrite, rowsUnder, until } from "../../support.ts"

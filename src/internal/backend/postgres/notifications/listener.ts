@@ -23,7 +23,7 @@
  *    forged announcement affects only speed.
  */
 import { randomUUID, timingSafeEqual } from "node:crypto"
-import { applyJitter } from "../../../base/runtime/backgroundLoop.ts"
+import { applyJitter } from "../../../base/background/backgroundLoop.ts"
 import type { DriverLog } from "../../shared/driverLog.ts"
 import { type Connection, frequentStatement, type Statement } from "../connections/connection.ts"
 import { ConnectionLost } from "../errors.ts"

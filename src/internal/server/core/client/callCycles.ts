@@ -17,10 +17,10 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
+import { doublingIntervals } from "../../../base/background/backgroundLoop.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { toLatin1 } from "../../../base/encoding/bytes.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
-import { doublingIntervals } from "../../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import * as Table from "../../../store/table/table.ts"

@@ -12,11 +12,11 @@
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import { Coalescer } from "../../../base/runtime/coalescer.ts"
+import { Coalescer } from "../../../base/background/coalescer.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import type { StoreSlot } from "../../../store/overload/storeLoad.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { StoreSlot } from "../../../store/transaction/overload/storeLoad.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import { WaitingMarkers } from "../../storage/layout.ts"
 import type { ServerInstance } from "../instance/instance.ts"

@@ -3,7 +3,7 @@
  * lost connection whether a commit was applied. Other processes delete them when its record expires, so each marker
  * needs that record. Replies need none, because they can be written after the process has closed.
  */
-import { CommitMarkers, Records } from "../../../store/processes/processTables.ts"
+import { CommitMarkers, Records } from "../../../store/keys/processTables.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 import { rule } from "./rule.ts"
 

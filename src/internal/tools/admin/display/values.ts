@@ -5,10 +5,10 @@
  */
 import type * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
+import { renderValue } from "../../../base/display/valueRenderer.ts"
 import { unpackValue } from "../../../base/encoding/codec.ts"
 import { MAX_DEPTH } from "../../../base/encoding/codecError.ts"
 import { ANY, child, type Mask, match, UNKNOWN } from "../../../base/redaction/mask.ts"
-import { renderValue } from "../../../base/redaction/valueRenderer.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 
 /**

@@ -1,11 +1,11 @@
 /**
  * The part of `Admin.tenants.problems` that shows overloads. Only the process that rejects or delays requests knows of
- * one, so it writes a row beside its roles in the process registry (`store/overload/overloadReport.ts`). The rows of
+ * one, so it writes a row beside its roles in the process registry (`store/monitoring/overloadReport.ts`). The rows of
  * each definition become one problem. The definition `null` stands for requests other than calls.
  */
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
-import { parseOverloadRow } from "../../../store/overload/overloadReport.ts"
+import { parseOverloadRow } from "../../../store/monitoring/overloadReport.ts"
 import type { Registry } from "../shared/liveness.ts"
 
 const describe = (definition: string | null, processes: string) =>

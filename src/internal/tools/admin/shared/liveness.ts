@@ -1,5 +1,5 @@
 /**
- * Reads the process registry (`store/processes/registry.ts`), and decides which processes are alive. Tools use it to
+ * Reads the process registry (`store/roles/registry.ts`), and decides which processes are alive. Tools use it to
  * explain work that does not advance: no live process has a worker for a job type (`lacks`), or a lock belongs to a
  * process that has died (`findOwner`).
  *
@@ -10,11 +10,11 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import { registryPrefix } from "../../../store/keys/layout.ts"
+import { type ProcessRecord, Roles } from "../../../store/keys/processTables.ts"
 import { LIVENESS_MILLIS, RENEWAL_MILLIS, ROLE_EXPIRY_MILLIS } from "../../../store/processes/backendHeartbeat.ts"
 import { readRegistered } from "../../../store/processes/processRecord.ts"
-import { type ProcessRecord, Roles } from "../../../store/processes/processTables.ts"
-import type { Role } from "../../../store/processes/registry.ts"
-import { registryPrefix } from "../../../store/tenant/layout.ts"
+import type { Role } from "../../../store/roles/registry.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 

@@ -13,12 +13,12 @@ import type { Backend, DriverTransaction, KeyRange, KeyValue } from "../../../..
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { confirmReads } from "../../../backend/shared/confirmReads.ts"
+import { cappedBackoff } from "../../../base/background/backgroundLoop.ts"
 import { splitIntoBatches } from "../../../base/encoding/batches.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { keyAfter } from "../../../base/encoding/singleKey.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
-import { cappedBackoff } from "../../../base/runtime/backgroundLoop.ts"
-import { copyKey, processesPrefix } from "../../../store/tenant/layout.ts"
+import { copyKey, processesPrefix } from "../../../store/keys/layout.ts"
 
 /** Target size of a batch in bytes: a tenth of the transaction size limit. */
 const BATCH_BYTES = 1_000_000

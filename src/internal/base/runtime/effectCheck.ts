@@ -14,8 +14,8 @@ import * as Supervisor from "effect/Supervisor"
 import * as Tracer from "effect/Tracer"
 import * as Version from "effect/Version"
 import { tryOr } from "../diagnostics/safeInspection.ts"
-import { withAsyncGuard } from "../runtime/asyncGuard.ts"
-import * as Internals from "./effectInternals.ts"
+import * as Internals from "../platform/effectInternals.ts"
+import { withAsyncGuard } from "./asyncGuard.ts"
 
 /** The range of the peer dependency in `package.json`, which a bundle does not contain. */
 const SUPPORTED_EFFECT = "~4.2.3"

@@ -1,7 +1,7 @@
 /**
  * Tells operators of an overload: in the log, and in the _registry_, the stored rows that describe each process to the
  * tools. The _subject_ of an overload is the name of a server definition whose calls are rejected, or `null` for the
- * other requests of a tenant layer (`store/overload/waitingRequests.ts`).
+ * other requests of a tenant layer (`store/transaction/overload/waitingRequests.ts`).
  *
  * Owner: one fiber in the tenant layer's scope for each subject that is overloaded.
  *
@@ -21,7 +21,7 @@ import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
-import { registryPrefix } from "../tenant/layout.ts"
+import { registryPrefix } from "../keys/layout.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
@@ -135,7 +135,7 @@ const awaitQuiet = (tenant: TenantRuntime, name: Subject): Effect.Effect<void> =
 
 /**
  * Writes the row, or deletes it if `startedMillis` is `undefined`. It does not use `withRole`
- * (`store/processes/registry.ts`), because a process that only calls would then send heartbeats for the rest of its
+ * (`store/roles/registry.ts`), because a process that only calls would then send heartbeats for the rest of its
  * life. The calls themselves report a store that fails.
  */
 const replaceRow = (tenant: TenantRuntime, name: Subject, startedMillis: number | undefined): Effect.Effect<void> => {

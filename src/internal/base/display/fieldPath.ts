@@ -1,8 +1,8 @@
 /** Names a stored field that a schema does not declare, without showing a key that may be data or part of a secret. */
 import type * as Schema from "effect/Schema"
 import type { Step } from "../encoding/unknownFields.ts"
-import { getMask } from "./deriveMask.ts"
-import { child } from "./mask.ts"
+import { getMask } from "../redaction/deriveMask.ts"
+import { child } from "../redaction/mask.ts"
 
 /** A struct can replace a record, whose keys are data. So a name that resembles an id or an address is not shown. */
 const FIELD_NAME = /^(?!.*\d{3})[\p{L}_$][\p{L}\d_$ -]{0,63}$/u

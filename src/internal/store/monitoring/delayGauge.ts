@@ -12,7 +12,7 @@ import { getScheduler } from "../../base/scheduling/scheduler.ts"
 import { SHARED_CLASSES } from "../../base/scheduling/workClass.ts"
 import { CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
-import { getStoreLoad } from "./storeLoad.ts"
+import { getStoreLoad } from "../transaction/overload/storeLoad.ts"
 
 const gauge = new CombinedGauge(
   "effect_dgen_delay_millis",

@@ -1,11 +1,11 @@
 /**
  * Prepares a stored value for display to an operator, as a JSON value of bounded size. Secrets are stored in clear
- * text, so every part that the value's _mask_ (an allowlist, `mask.ts`) does not allow becomes `<redacted>`.
+ * text, so every part that the value's _mask_ (an allowlist, `redaction/mask.ts`) does not allow becomes `<redacted>`.
  */
 import { prefixOf } from "../diagnostics/sanitize.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { isBytes } from "../platform/realms.ts"
-import { child, type Mask, match } from "./mask.ts"
+import { child, type Mask, match } from "../redaction/mask.ts"
 
 const REDACTED = "<redacted>"
 

@@ -23,11 +23,11 @@ import { logDebug, logWarning } from "../../base/telemetry/logging.ts"
 import { awaitPollActive } from "../../base/time/polling.ts"
 import { setUnreferencedTimeout } from "../../base/time/sharedTimers.ts"
 import { ANY_KEY, getTestTime } from "../../base/time/testTime.ts"
+import { LIVENESS_MILLIS } from "../processes/backendHeartbeat.ts"
 import { CurrentTenantStarter, type TenantStarter } from "../tenant/lifetime.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
-import { LIVENESS_MILLIS } from "./backendHeartbeat.ts"
 import { hasRole, readWithRole, type Role } from "./registry.ts"
 
 const INTERVAL_MILLIS = 25_000

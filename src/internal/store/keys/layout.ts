@@ -8,10 +8,10 @@
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { Process, Roles } from "../processes/processTables.ts"
 import * as Key from "../table/key.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
+import { Process, Roles } from "./processTables.ts"
 
 const USER = Tuple.pack([0])
 

@@ -11,14 +11,14 @@
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
-import type { BackendError } from "../../../BackendError.ts"
-import { backendError } from "../../backend/shared/errors.ts"
-import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
-import { readOldGenerationBytes } from "../../base/memory/heapLimit.ts"
-import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
-import { STANDING_MILLIS } from "../../base/scheduling/newestFirst.ts"
-import { getScheduler } from "../../base/scheduling/scheduler.ts"
-import { monotonicMillis } from "../../base/time/clock.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { backendError } from "../../../backend/shared/errors.ts"
+import { withoutStackTrace } from "../../../base/diagnostics/withoutStackTrace.ts"
+import { readOldGenerationBytes } from "../../../base/memory/heapLimit.ts"
+import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
+import { STANDING_MILLIS } from "../../../base/scheduling/newestFirst.ts"
+import { getScheduler } from "../../../base/scheduling/scheduler.ts"
+import { monotonicMillis } from "../../../base/time/clock.ts"
 
 /** A request is late after the time at which a call with the default timeout is rejected. */
 const LATE_MILLIS = 2_500

@@ -13,8 +13,8 @@ import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { runForkClean } from "../platform/asyncContext.ts"
+import { BatchSize } from "../runtime/batchSize.ts"
 import { type RetryOptions, retryUntilSuccess } from "./backgroundLoop.ts"
-import { BatchSize } from "./batchSize.ts"
 
 export interface CoalescerOptions<A> extends RetryOptions {
   readonly context: Context.Context<never>
