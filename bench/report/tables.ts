@@ -202,7 +202,38 @@ const readsTable = (results: Results<WidthRound>): string =>
     ]).concat(failedStores(results))
   )
 
-const widthTable = (results: Results<WidthRound>): string =>
+/** Compares each operation with that of the checkout of `--beside`. Each pair of rounds gives one ratio of the rates. */
+const besideTable = ({ cases }: Results<WidthRound>): string =>
+  table(
+    [
+      "Operation",
+      "Store",
+      "Rate, as a multiple of the other checkout's",
+      "CPU, µs",
+      "Round trips",
+      "Attempts",
+      "Rows read"
+    ],
+    cases.flatMap(({ rows, title: store }) => {
+      if (rows.some((row) => row.error !== undefined)) {
+        return rows.map((row) => [withProblems(row.contender, row), store])
+      }
+      return rows[0]!.rounds[0]!.gaps.map(({ title }, index) => {
+        const both = (name: keyof Cost) => rows.map(({ rounds }) => rounds.map(({ gaps }) => gaps[index]!.ours[name]))
+        const [own, other] = both("elapsedMicros")
+        return [
+          title,
+          store,
+          spread(own!.map((micros, round) => other![round]! / micros)),
+          ...(["cpuMicros", "roundTrips", "attempts", "rows"] as const).map((name) =>
+            both(name).map((values) => formatNumber(median(values))).join(" beside ")
+          )
+        ]
+      })
+    })
+  )
+
+const gapsTable = (results: Results<WidthRound>): string =>
   table(
     ["Operation", "Store", "Ratio of CPU", "CPU, µs", "Wait, µs", "Round trips", "Rows read", "Reference's CPU, µs"],
     gapsOf(results).sort((a, b) => b.ratio - a.ratio).map(({ medianOf, ratio, store, title }) => [
@@ -215,6 +246,9 @@ const widthTable = (results: Results<WidthRound>): string =>
       formatNumber(medianOf("reference", "cpuMicros"))
     ])
   )
+
+const widthTable = (results: Results<WidthRound>): string =>
+  results.cases[0]!.rows.length > 1 ? besideTable(results) : gapsTable(results)
 
 const catchUpTables = ({ cases }: Results<CatchUpRound>): string => {
   const { rows } = cases[0]!

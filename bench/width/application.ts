@@ -9,6 +9,7 @@ import { Activity, Workflow } from "effect/workflow"
 import { randomUUID } from "node:crypto"
 import { EventEmitter } from "node:events"
 import type { Server } from "node:http"
+import { ShapeWorkers } from "./workflowShapes.ts"
 
 /** About 200 bytes of JSON. */
 export const Item = Schema.Struct({
@@ -98,7 +99,7 @@ export const Hosts = Layer.mergeAll(
   Board.layerHost(board),
   Layer.provide(Box.layerHost(box), Box.layerActions({ Tell: handle, Send: handle })),
   Mails.layerWorker(({ data }) => handle(data), { concurrency: 16 }),
-  Layer.provideMerge(runSteps, DgenWorkflow.layer())
+  Layer.provideMerge(Layer.merge(runSteps, ShapeWorkers), DgenWorkflow.layer())
 )
 
 const exposed = {
@@ -116,11 +117,13 @@ const Routes = Layer.mergeAll(
   Layer.provide(HttpApiBuilder.layer(Api), DgenProxyServer.layerHttpApi(Api, "boards", Board, { views })),
   RpcServer.layerHttp({ group: Rpcs, path: "/rpc", protocol: "http" }).pipe(
     Layer.provide([DgenProxyServer.layerRpcHandlers(Board, { views }), RpcSerialization.layerNdjson])
-  ),
-  Dashboard.layer({ authorize: () => Effect.succeed(true) })
+  )
 )
 
-export const layerHttp = (server: Server) =>
-  HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }).pipe(
+const WithDashboard = Layer.merge(Routes, Dashboard.layer({ authorize: () => Effect.succeed(true) }))
+
+/** The dashboard needs a built package. */
+export const layerHttp = (server: Server, hasDashboard: boolean) =>
+  HttpRouter.serve(hasDashboard ? WithDashboard : Routes, { disableLogger: true, disableListenLog: true }).pipe(
     Layer.provide(NodeHttpServer.layer(() => server, { port: 0, host: "127.0.0.1" }))
   )

@@ -1,6 +1,6 @@
 /**
  * What each feature costs through each interface, beside the SQL that a user would write instead. One caller repeats
- * each operation. The figures are CPU times and counts, so they say something on a busy machine too.
+ * each operation, unless its title names more. The figures are CPU times and counts, so they say something on a busy machine too.
  */
 import { type Benchmark, type Case, EFFECT_DGEN, type Round } from "../support/benchmark.ts"
 import { buildPackage, startProcesses } from "../support/processes.ts"
@@ -11,7 +11,7 @@ export interface Settings {
   /** The database of the references. */
   readonly referenceUrl: string
   readonly postmaster: number | undefined
-  readonly suite: "width" | "reads"
+  readonly suite: "width" | "shapes" | "reads"
 }
 
 /** The cost of one operation. */
@@ -20,7 +20,11 @@ export interface Cost {
   readonly cpuMicros: number
   /** The time for which Node's event loop waited. A poll shows here. */
   readonly waitMicros: number
+  /** The time that has passed, divided by the operations of all callers. Only an idle machine gives a useful figure. */
+  readonly elapsedMicros: number
   readonly roundTrips: number
+  /** The transactions that the library has begun, including repeated attempts. */
+  readonly attempts: number
   /** The rows that the library has read. */
   readonly rows: number
 }
@@ -40,8 +44,8 @@ const STEP_SECONDS = 180
 
 const onEachStore = (suite: Settings["suite"], warmUpSeconds: number) =>
   ["SQLite", "PostgreSQL"].map((title): Case => ({
-    id: title.toLowerCase(),
-    title,
+    id: suite === "shapes" ? `shapes-${title.toLowerCase()}` : title.toLowerCase(),
+    title: suite === "shapes" ? `${title}, workflows` : title,
     warmUpSeconds,
     contenders: [{
       ...EFFECT_DGEN,
@@ -66,7 +70,7 @@ const onEachStore = (suite: Settings["suite"], warmUpSeconds: number) =>
 export const width: Benchmark = {
   about: "The CPU time of each feature through each interface, at two sizes, beside SQL. Rebuilds dist/",
   packages: [],
-  cases: onEachStore("width", 25)
+  cases: [...onEachStore("width", 25), ...onEachStore("shapes", 30)]
 }
 
 export const reads: Benchmark = {

@@ -2,6 +2,7 @@
 import { subscribe } from "node:diagnostics_channel"
 import * as fs from "node:fs"
 import type { Socket } from "node:net"
+import { inParallel } from "../support/load.ts"
 import { takeRequests } from "../support/requests.ts"
 import { sum } from "../support/statistics.ts"
 import type { Cost, Settings } from "./benchmark.ts"
@@ -25,7 +26,7 @@ const databaseMicros = (postmaster: number) => {
   return endedChildrenMicros(postmaster) + sum(pids.map((pid) => readNumbers(`${pid}/schedstat`)[0] ?? 0)) / 1_000
 }
 
-/** Call it before the first connection opens. Returns a function that repeats an operation, at least once. */
+/** Call it before the first connection opens. Returns a function that lets each caller repeat an operation, at least once. */
 export const makeMeter = ({ postmaster, url }: Settings) => {
   const databasePort = Number(new URL(url).port)
   let roundTrips = 0
@@ -39,22 +40,31 @@ export const makeMeter = ({ postmaster, url }: Settings) => {
   })
   const otherMicros = () => endedChildrenMicros(process.pid) + (postmaster ? databaseMicros(postmaster) : 0)
 
-  return async (operation: () => Promise<unknown>, seconds: number): Promise<Cost> => {
+  return async (operation: () => Promise<unknown>, seconds: number, callers = 1): Promise<Cost> => {
     const otherBefore = otherMicros()
     // V8's compiler threads would hide everything else in a short measurement.
     const threadBefore = process.threadCpuUsage()
     const loopBefore = performance.eventLoopUtilization()
-    const end = performance.now() + 1_000 * seconds
+    const startedAt = performance.now()
     takeRequests()
     roundTrips = 0
     let count = 0
-    for (; count === 0 || performance.now() < end; count++) await operation()
+    await inParallel(callers, async () => {
+      do {
+        await operation()
+        count++
+      } while (performance.now() - startedAt < 1_000 * seconds)
+    })
+    const elapsedMillis = performance.now() - startedAt
+    const { attempts, rows } = takeRequests()
     const { system, user } = process.threadCpuUsage(threadBefore)
     return {
       cpuMicros: (system + user + otherMicros() - otherBefore) / count,
       waitMicros: 1_000 * performance.eventLoopUtilization(loopBefore).idle / count,
+      elapsedMicros: 1_000 * elapsedMillis / count,
       roundTrips: roundTrips / count,
-      rows: takeRequests().rows / count
+      attempts: attempts / count,
+      rows: rows / count
     }
   }
 }

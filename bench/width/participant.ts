@@ -17,9 +17,10 @@ import { Board, Box, Hosts, layerHttp, Mails, makeItems, progress, Rpcs, Steps, 
 import type { Gap, Settings } from "./benchmark.ts"
 import { makeMeter } from "./meter.ts"
 import { openReference } from "./reference.ts"
+import { SHAPES } from "./workflowShapes.ts"
 
 type Task = () => Promise<unknown>
-type Operation = readonly [title: string, ours: Task, reference: Task]
+type Operation = readonly [title: string, ours: Task, reference: Task, callers?: number]
 
 const portOf = (server: http.Server) => (server.address() as AddressInfo).port
 
@@ -38,7 +39,10 @@ export const start = async (settings: Settings) => {
   const measure = makeMeter(settings)
   const sql = await openReference(settings.referenceUrl)
   const server = http.createServer()
-  const App = layerHttp(server).pipe(Layer.provideMerge(Hosts), Layer.provideMerge(countedTenant(settings.url)))
+  const App = layerHttp(server, settings.suite === "width").pipe(
+    Layer.provideMerge(Hosts),
+    Layer.provideMerge(countedTenant(settings.url))
+  )
   const dgen = await DgenPromise.make(App)
   const { run, transact } = dgen
 
@@ -110,9 +114,7 @@ export const start = async (settings: Settings) => {
     const emit = Effect.forEach(items, (item) => Box.emitTx(item, { tuid }))
     const payload = () => ({ id: randomUUID(), steps: count })
     const inBatches = () => sql.queue(items, 16)
-    const saveSteps = async () => {
-      for (const item of [items[0]!, ...items, items[0]!]) await sql.insert("steps", [item])
-    }
+    const saveSteps = () => sql.saveSteps(items)
     return [
       [`Send and handle casts, ${count} at once: Effect`, untilDone(castAll("Put")), inBatches],
       [
@@ -127,6 +129,17 @@ export const start = async (settings: Settings) => {
       [`Run a workflow of length ${count}: promise`, () => dgen.workflow(Steps).execute(payload()), saveSteps]
     ]
   }
+
+  const shapes = (callers: number): Array<Operation> =>
+    SHAPES.map(({ execute, result, steps, title }) => {
+      const items = makeItems(steps)
+      return [
+        `Run a workflow with ${title}: ${callers === 1 ? "one caller" : `${callers} callers`}`,
+        async () => assert.equal(await run(execute({ id: randomUUID() })), result),
+        () => sql.saveSteps(items),
+        callers
+      ]
+    })
 
   const lists = async (limit: number): Promise<Array<Operation>> => {
     const group = `group-${limit}`
@@ -169,6 +182,7 @@ export const start = async (settings: Settings) => {
 
   const suites = {
     reads: () => [reads("100 kB", 500), reads("5 MB", 25_000)],
+    shapes: () => [shapes(1), shapes(64)],
     width: () => [states("1 kB", 5), states("100 kB", 500), writes(1), writes(100), lists(5), lists(200), pages()]
   }
   let operations: Array<Operation> = []
@@ -180,10 +194,15 @@ export const start = async (settings: Settings) => {
     run: async (seconds: number) => {
       const share = seconds / operations.length
       const gaps: Array<Gap> = []
-      for (const [title, ours, reference] of operations) {
+      for (const [title, ours, reference, callers] of operations) {
         // The first read after another operation's changes would not find its state unchanged.
         if (/^Read|unchanged/.test(title)) await ours()
-        gaps.push({ title, ours: await measure(ours, 0.7 * share), reference: await measure(reference, 0.3 * share) })
+        // The reference has one caller in any case, because it shares no work among callers.
+        gaps.push({
+          title,
+          ours: await measure(ours, 0.8 * share, callers),
+          reference: await measure(reference, 0.2 * share)
+        })
       }
       return { completed: 0, failures: 0, gaps }
     }

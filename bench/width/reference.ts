@@ -68,11 +68,16 @@ export const openReference = async (url: string) => {
     }
   }
 
+  /** Commits the start of a workflow, each of its steps, and its end. */
+  const saveSteps = async (steps: ReadonlyArray<Item>) => {
+    for (const item of [steps[0]!, ...steps, steps[0]!]) await insert("steps", [item])
+  }
+
   const server = createServer(async (request, response) => {
     const [, route, id = "", limit] = request.url!.split("/")
     if (route === "count") return response.end(`${(await readBoard(id)).items.length}`)
     response.end(JSON.stringify(route === "change" ? await changeOne(id) : await select(id, Number(limit))))
   })
   await once(server.listen(0, "127.0.0.1"), "listening")
-  return { addBoard, readBoard, insert, select, changeOne, queue, server }
+  return { addBoard, readBoard, insert, select, changeOne, queue, saveSteps, server }
 }
