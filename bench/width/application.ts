@@ -87,9 +87,12 @@ export const Steps = Workflow.make("Steps", {
   idempotencyKey: ({ id }) => id
 })
 
+/** A workflow's function must not make random ids. */
+const RESULTS = makeItems(100)
+
 const runSteps = Steps.toLayer(({ steps }) =>
   Effect.forEach(
-    makeItems(steps),
+    RESULTS.slice(0, steps),
     (item, index) => Activity.make({ name: `step ${index}`, success: Item, execute: Effect.succeed(item) }),
     { discard: true }
   )
