@@ -4,6 +4,7 @@ import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
 import { singleKeyRange } from "../../src/internal/base/encoding/singleKey.ts"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
+import { WaitGroup } from "../../src/internal/base/runtime/waitGroup.ts"
 import { QueuedKeys } from "../../src/internal/server/storage/idempotency/queuedKeys.ts"
 import { LongReplies, OpenRecords, Records } from "../../src/internal/server/storage/idempotency/records.ts"
 import { ServerKeys, serversPrefix, WaitingMarkers } from "../../src/internal/server/storage/layout.ts"
@@ -85,6 +86,8 @@ export interface BackendHooks {
   readonly after?: (request: Backend.CommitRequest) => Effect.Effect<void, BackendError.BackendError>
   /** Runs after a commit that registers watches and has no writes. */
   readonly watched?: (watches: ReadonlyArray<Backend.WatchRequest>) => Effect.Effect<void>
+  /** Whether the result of a key's read waits until the layer's commits are answered. On a network, it can overtake them. */
+  readonly answersCommitsFirst?: boolean
 }
 
 /** Builds another tenant layer whose commits can be observed, blocked and failed through `hooks`. */
@@ -92,6 +95,7 @@ export const interceptedTenant = (hooks: BackendHooks) =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
     const backend = yield* Backend.Backend
+    const unanswered = new WaitGroup()
     const intercepted = interceptCommits(backend, (request, commit) => {
       if (createsCommitMarker(request)) return commit
       const { mutations, watches } = request
@@ -99,14 +103,14 @@ export const interceptedTenant = (hooks: BackendHooks) =>
         return watches.length === 0 ? commit : Effect.tap(commit, () => hooks.watched?.(watches) ?? Effect.void)
       }
       const before = hooks.before?.(request) ?? Effect.void
-      return Effect.tap(Effect.andThen(before, commit), () => hooks.after?.(request) ?? Effect.void)
+      return unanswered.track(Effect.tap(Effect.andThen(before, commit), () => hooks.after?.(request) ?? Effect.void))
     }, { includesReadOnly: true })
     const begin = Effect.map(intercepted.begin, (driver): Backend.DriverTransaction => ({
       ...driver,
       speculativeReads: undefined,
       get: (key) => {
         hooks.gets?.(key)
-        return driver.get(key)
+        return hooks.answersCommitsFirst ? Effect.tap(driver.get(key), unanswered.idle) : driver.get(key)
       },
       getRange: (begin, end, options) => {
         hooks.reads?.(begin)

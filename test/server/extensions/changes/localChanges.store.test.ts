@@ -85,6 +85,8 @@ const countingTenant = Effect.gen(function*() {
   const prefix = Buffer.from((yield* serverKeys([0], "List")).state)
   const counts = { rows: 0 }
   const tenant = yield* interceptedTenant({
+    // A subscriber that hears of a commit before its writer does finds the old state in the cache, and reads the rows.
+    answersCommitsFirst: true,
     rows: (rows) => {
       counts.rows += rows.filter(({ key }) => prefix.equals(key.subarray(0, prefix.length))).length
     }
