@@ -13,9 +13,10 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { fitToKey } from "../../../workflows/definition/fitToKey.ts"
 import { nameOfCompensation } from "../../../workflows/run/finalizers.ts"
+import { readGivenUp, writeGivenUp } from "../../../workflows/storage/givenUp.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { writeState } from "../../../workflows/storage/stateMachine.ts"
-import * as Records from "../../../workflows/storage/unsettled.ts"
+import { clearIndexEntry, clearLeftovers, isListed, readLeftovers } from "../../../workflows/storage/unsettled.ts"
 import { plural } from "../display/format.ts"
 import { wordingOf } from "../display/publish.ts"
 import { command, flag, say } from "../display/wording.ts"
@@ -56,19 +57,19 @@ const readIndex = Effect.fnUntraced(function*(tx: Attempt, { cursor, limit, work
 })
 
 const readRow = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
-  const [state, record, decisions, showsKey] = yield* allReads([
+  const [state, leftovers, givenUp, showsKey] = yield* allReads([
     Layout.peekState(tx, address),
-    Records.readRecord(tx, address, "snapshot"),
-    Records.readDecisions(tx, address, "snapshot"),
+    readLeftovers(tx, address, "snapshot"),
+    readGivenUp(tx, address, "snapshot"),
     mayShowKeys(tx, address.workflow)
   ])
-  if (state === undefined || record === undefined) return undefined
-  const left = toLeftInEffect(state, record, decisions)
+  if (state === undefined || leftovers === undefined) return undefined
+  const left = toLeftInEffect(state, leftovers, givenUp)
   const row = List.toExecutionRow(address, state, showsKey)
-  return { ...row, ...left, listedAt: toDateTime(record.at), summary: summarize(state, left) } satisfies UnsettledRow
+  return { ...row, ...left, listedAt: toDateTime(leftovers.at), summary: summarize(state, left) } satisfies UnsettledRow
 })
 
-/** Leaves out the entries of the index that have no record, so a page with a cursor can be short or empty. */
+/** Leaves out the entries of the index whose executions are not listed, so a page with a cursor can be short or empty. */
 export const listUnsettled = Effect.fnUntraced(function*(
   paging: Paging
 ): Effect.fn.Return<Page<UnsettledRow>, NameNotFound, Transaction> {
@@ -109,11 +110,11 @@ export const settle = Effect.fnUntraced(function*(input: SettleInput) {
   const tx = yield* CurrentAttempt
   const address = { workflow: input.workflow, id: input.id }
   if (!(yield* checkSettle(tx, input))) return false
-  const decisions = (yield* Records.readDecisions(tx, address)) ?? { givenUp: [], requests: [] }
+  const givenUp = (yield* readGivenUp(tx, address)) ?? { givenUp: [], requests: [] }
   // A provider would answer a repeated request with the booking that the operator has cancelled. This entry forbids a
   // retry, and without `canRunAgain` there is no `resume`.
-  Records.writeDecisions(tx, address, { ...decisions, settledAt: tx.timeMillis })
-  Records.clearRecord(tx, address)
+  writeGivenUp(tx, address, { ...givenUp, settledAt: tx.timeMillis })
+  clearLeftovers(tx, address)
   const state = yield* Layout.readState(tx, address)
   if (state?.canRunAgain) writeState(tx, address, state, { canRunAgain: false })
   return true
@@ -175,11 +176,11 @@ const hasOnlyStep = (
   [...requests, ...cutOff].every(({ name }) => fitToKey(name) === fitToKey(step)) &&
   givenUp.every((name) => name === fitToKey(nameOfCompensation(step)))
 
-/** Returns whether it has settled the execution. It also deletes an entry of the index that has no record. */
+/** Returns whether it has settled the execution. It also deletes an entry of the index whose execution is not listed. */
 const settleIfSelected = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address, input: SettleAllInput) {
   const { dryRun, force, listedBefore = Infinity, step } = input
-  if (!(yield* Records.hasRecord(tx, address))) {
-    if (!dryRun) Records.clearIndexEntry(tx, address)
+  if (!(yield* isListed(tx, address))) {
+    if (!dryRun) clearIndexEntry(tx, address)
     return false
   }
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
