@@ -1,9 +1,8 @@
 /** Tests that handlers which compute for longer than a lease timeout in total keep their leases. */
 import { assert, it } from "@effect/vitest"
-import { Array, Clock, Duration, Effect, Fiber, Layer, Logger, Metric, Queue, Schema, type Scope } from "effect"
+import { Array, Clock, Effect, Fiber, Layer, Logger, Metric, Queue, Schema, type Scope } from "effect"
 import { DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { addEventLoop } from "../../src/internal/base/scheduling/scheduler.ts"
-import { makeClock } from "../../src/internal/base/time/clock.ts"
+import { makeProcess } from "../support/computingProcess.ts"
 import { withVirtualTime } from "../support/virtualTime.ts"
 import { Flow } from "../workflows/observe.ts"
 import { step } from "../workflows/support.ts"
@@ -13,44 +12,6 @@ const NUMBERS = Array.range(1, 50)
 const OPTIONS = { concurrency: NUMBERS.length }
 const LEASE_MILLIS = 6_000
 const Work = Jobs.make("work", { data: Schema.Int, leaseTimeout: LEASE_MILLIS })
-
-/** Returns a clock that `compute` advances. As in Node.js, the timers that are then due fire in the next iteration. */
-const makeProcess = (virtual: Clock.Clock) => {
-  const stalls = { totalMillis: 0, currentMillis: 0, longestMillis: 0 }
-  const now = () => virtual.currentTimeMillisUnsafe() + stalls.totalMillis
-  const timers = new Map<() => void, number>()
-  const clock = makeClock(now, () => BigInt(now()) * 1_000_000n, (duration) =>
-    Effect.raceFirst(
-      virtual.sleep(duration),
-      Effect.callback<void>((resume) => {
-        const fire = () => resume(Effect.void)
-        timers.set(fire, now() + Duration.toMillis(duration))
-        return Effect.sync(() => timers.delete(fire))
-      })
-    ))
-  const fireTimers = () => {
-    stalls.currentMillis = 0
-    for (const [fire] of [...timers].filter(([, atMillis]) => atMillis <= now())) {
-      timers.delete(fire)
-      fire()
-    }
-  }
-  const compute = () => {
-    if (stalls.currentMillis === 0) setImmediate(fireTimers)
-    stalls.totalMillis += 200
-    stalls.currentMillis += 200
-    stalls.longestMillis = Math.max(stalls.longestMillis, stalls.currentMillis)
-  }
-  const schedule = (task: () => void) => setImmediate(task)
-  addEventLoop({
-    clock,
-    nowMillis: now,
-    computeMillis: now,
-    schedule,
-    scheduleAfterDelay: schedule
-  })
-  return { clock, compute, stalls }
-}
 
 const runJobs = <E>(worker: Layer.Layer<never, E, Tenant.Tenant>) =>
   Effect.all([

@@ -65,3 +65,21 @@ it("long background tasks leave half of the time to a transaction that someone w
   loop.scheduler.countTransactions("call", -1)
   assert.isAtLeast(loop.run(1_000).background, 950)
 })
+
+it("an iteration in which other work has used up a slice resumes no waiter, so that timers are served first", () => {
+  const loop = new EventLoop()
+  assert.isUndefined(loop.scheduler.waitToResume())
+  loop.millis += 40
+  loop.add("call", 2, 40)
+  assert.deepStrictEqual([loop.run(1).call, loop.run(1).call, loop.run(1).call], [0, 40, 40])
+})
+
+it("code that resumes after a read waits neither for a rest nor behind a backlog", () => {
+  const loop = new EventLoop()
+  loop.add("background", 100, 200)
+  loop.scheduler.countTransactions("call", 1)
+  loop.run(1)
+  const resumed = Effect.runFork(loop.scheduler.waitToResume()!)
+  assert.strictEqual(loop.run(1).background, 0)
+  assert.isDefined(resumed.pollUnsafe())
+})

@@ -8,12 +8,17 @@
  *
  * 1. While the scheduler is parked, each of its fibers yields before its next operation, and its task is held back.
  * 2. An interruption of `root` unparks them, so that parking never delays an interruption from outside.
+ * 3. A task, such as the start of a forked fiber, waits for a later time slice if this one is used up (`scheduler.ts`).
+ *    The exception is a fiber that `inner` has made yield. It computes in short parts anyway, and a wait before each
+ *    part could make a long handler exceed its time limit.
  */
+import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
 import { LinkedList } from "../collections/linkedList.ts"
 import { recognizeCopies } from "../platform/acrossCopies.ts"
 import { isBeingInterrupted } from "../platform/effectInternals.ts"
+import type { WorkScheduler } from "./scheduler.ts"
 
 type AnyFiber = Fiber.Fiber<unknown, unknown>
 
@@ -36,11 +41,15 @@ export class CountingScheduler implements Scheduler.Scheduler {
   /** The fiber from which all other fibers of this scheduler descend. */
   root: AnyFiber | undefined
   readonly inner: Scheduler.Scheduler
+  readonly #timeSlices: WorkScheduler | undefined
+  /** Whether the next task continues a fiber that `inner` has just made yield. */
+  #hasPreempted = false
   #isParked = false
   #parkedTasks: LinkedList<() => void> | undefined
 
-  constructor(inner: Scheduler.Scheduler) {
+  constructor(inner: Scheduler.Scheduler, timeSlices?: WorkScheduler) {
     this.inner = inner
+    this.#timeSlices = timeSlices
   }
 
   get executionMode(): Scheduler.Scheduler["executionMode"] {
@@ -53,7 +62,9 @@ export class CountingScheduler implements Scheduler.Scheduler {
 
   shouldYield(fiber: AnyFiber): boolean {
     if (this.#isParked && fiber === this.root && isBeingInterrupted(fiber)) this.unpark()
-    return this.#isParked || this.inner.shouldYield(fiber)
+    if (!this.#isParked && !this.inner.shouldYield(fiber)) return false
+    this.#hasPreempted = !this.#isParked
+    return true
   }
 
   makeDispatcher(): Scheduler.SchedulerDispatcher {
@@ -62,10 +73,12 @@ export class CountingScheduler implements Scheduler.Scheduler {
       flush: () => inner.flush(),
       scheduleTask: (task, priority) => {
         this.pending++
+        const timeSlices = this.#hasPreempted ? undefined : this.#timeSlices
+        this.#hasPreempted = false
         inner.scheduleTask(() => {
-          if (!this.#isParked) return this.#run(task)
-          this.#parkedTasks ??= new LinkedList()
-          this.#parkedTasks.append(task)
+          const wait = timeSlices?.waitToResume()
+          if (wait === undefined) this.#runUnlessParked(task)
+          else Effect.runFork(wait).addObserver(() => this.#runUnlessParked(task))
         }, priority)
       }
     }
@@ -86,6 +99,12 @@ export class CountingScheduler implements Scheduler.Scheduler {
       while (!this.#isParked && this.#parkedTasks?.first !== undefined) this.#run(this.#parkedTasks.shift()!)
       if (this.#parkedTasks?.first === undefined) this.#parkedTasks = undefined
     }, 0)
+  }
+
+  #runUnlessParked(task: () => void): void {
+    if (!this.#isParked) return this.#run(task)
+    this.#parkedTasks ??= new LinkedList()
+    this.#parkedTasks.append(task)
   }
 
   #run(task: () => void): void {

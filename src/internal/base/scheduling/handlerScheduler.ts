@@ -13,7 +13,8 @@
  * 2. Handlers wait in queues by _work class_, such as `background` or `retry`. A whole queue counts as one waiter in
  *    the process's scheduler. A backlog of handlers therefore delays the other work of that class by one task, and not
  *    by its length.
- * 3. A transaction never waits here between its start and its end, because it has a time limit and can hold locks.
+ * 3. A transaction never waits here between its start and its end, because it has a time limit and can hold locks
+ *    (`resumption.ts`).
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -145,16 +146,3 @@ export const yieldInHandler = (queue: "starts" | "continuations"): Effect.Effect
       ? scheduler[queue][fiber.getRef(CurrentWorkClass)].awaitSlice
       : Effect.void
   })
-
-/**
- * Runs a transaction of `fiber` outside the handlers' queues, because it has a time limit and can hold locks. A handler yields
- * afterwards, because many transactions can end together.
- */
-export const withoutPreemption = <A, E, R>(fiber: AnyFiber, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => {
-  const scheduler = fiber.getRef(Scheduler.Scheduler)
-  if (!(scheduler instanceof HandlerScheduler)) return effect
-  return Effect.tap(
-    Effect.provideService(effect, Scheduler.Scheduler, scheduler.inner),
-    yieldInHandler("continuations")
-  )
-}

@@ -30,6 +30,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Coalescer } from "../../base/background/coalescer.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { resumeInSlice } from "../../base/scheduling/resumption.ts"
 import { yieldToScheduler } from "../../base/scheduling/scheduler.ts"
 import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
@@ -257,7 +258,7 @@ export const stream = <A, E>(tenant: TenantRuntime, source: Source<A, E>): Strea
     const hasUpdate = Latch.makeUnsafe(false)
     let latest: Update<A, E>
     let takenVersion: string | undefined
-    const pull: Effect.Effect<readonly [A], E | BackendError> = Effect.flatMap(hasUpdate.await, () => {
+    const pull: Effect.Effect<readonly [A], E | BackendError> = Effect.flatMap(resumeInSlice(hasUpdate.await), () => {
       hasUpdate.closeUnsafe()
       if (Exit.isSuccess(latest)) {
         // The value has changed and changed back since the subscriber took it.

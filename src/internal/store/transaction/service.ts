@@ -41,7 +41,7 @@ export const withAttempt = <A, E, R>(
  */
 export const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
   Effect.withFiber((fiber) => {
-    const scheduler = new CountingScheduler(unwrapScheduler(fiber.getRef(Scheduler.Scheduler)))
+    const scheduler = new CountingScheduler(unwrapScheduler(fiber.getRef(Scheduler.Scheduler)), tx.timeSlices)
     scheduler.root = fiber
     tx.scheduler = scheduler
     // Reads run in the context outside the body, so that they go on while the body's fibers are paused.

@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
+import { yieldIfSliceIsOver } from "../../../base/scheduling/resumption.ts"
 import { CurrentWork } from "../../../base/scheduling/workClass.ts"
 import { completesWithin } from "../../../base/time/clock.ts"
 import type { ServerInstance } from "../instance/instance.ts"
@@ -75,7 +76,8 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     execution.excludeFromLimit?.()
   }
   const context = Context.add(yield* Effect.context<never>(), CurrentWork, { gate: server.tenant.gate, isAtMostOnce })
-  const fiber = runForkClean(context)(withExecution(execution, run))
+  // The commits of many servers can end together, and each can start a side effect.
+  const fiber = runForkClean(context)(withExecution(execution, Effect.andThen(yieldIfSliceIsOver, run)))
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {
     finish()

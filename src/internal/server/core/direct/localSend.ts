@@ -16,6 +16,7 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { newIdentity } from "../../../base/encoding/identity.ts"
+import { resumeInSlice } from "../../../base/scheduling/resumption.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
 import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../../store/transaction/storeWaits.ts"
@@ -120,7 +121,7 @@ export const makeOneWayMethod =
   ) => {
     const checked = Effect.fromResult(checkMessage(server, [kind], operation, tag, payload))
     const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
-    return guardOperation(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
+    return guardOperation(operation, resumeInSlice(failIfEnded(server, inSendSpan(send, server, operation, tag))))
   }
 
 /** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */

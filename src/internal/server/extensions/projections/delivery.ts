@@ -15,6 +15,7 @@ import { type BackendError, isBackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { retryUntilSuccess } from "../../../base/background/backgroundLoop.ts"
 import type { BatchSize } from "../../../base/runtime/batchSize.ts"
+import { yieldIfSliceIsOver } from "../../../base/scheduling/resumption.ts"
 import { runInChildFiber, suspendUserEffect } from "../../../base/telemetry/defects.ts"
 import { warnWhileRunning } from "../../../base/telemetry/slowWarnings.ts"
 import { traced } from "../../../base/telemetry/tracing.ts"
@@ -54,9 +55,9 @@ const inSpan = <A, E>({ keys }: ProjectionCursor, { items }: Batch, effect: Effe
     attributes: { server: keys.events.name, projection: keys.name, events: items.length }
   }))
 
-/** Calls a handler that is not a transaction effect, in its own fiber and scope. */
+/** Calls a handler that is not a transaction effect, in its own fiber and scope, and in a time slice. */
 export const callHandler = (handler: Handler<Scope.Scope>, batch: Batch): Effect.Effect<unknown, unknown> =>
-  runInChildFiber(Effect.scoped(suspendUserEffect(() => handler(batch))))
+  runInChildFiber(Effect.andThen(yieldIfSliceIsOver, Effect.scoped(suspendUserEffect(() => handler(batch)))))
 
 /** Advances the cursor in its own transaction. Waiting for the store is better than delivering the batch again. */
 const advance = (cursor: ProjectionCursor, batch: Batch): Effect.Effect<boolean> =>

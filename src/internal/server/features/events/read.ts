@@ -14,6 +14,7 @@ import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../../../base/diagnostics/mistakes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
+import { resumeInSlice } from "../../../base/scheduling/resumption.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import type { InvalidOption } from "../../definition/errors/errors.ts"
@@ -151,13 +152,16 @@ export const streamEvents = (target: ClientTarget, options: unknown) =>
     Effect.map(
       makeEventReader(target, options, "client"),
       (read) =>
-        Stream.paginate(undefined, () =>
-          Effect.flatMap(read, ({ advance, changed, entries, hasMore }) => {
-            advance(entries.length)
-            const isFollowing = changed !== undefined
-            const next = hasMore || isFollowing ? Option.some(undefined) : Option.none()
-            const wait = isFollowing && entries.length === 0 ? changed : Effect.void
-            return Effect.as(wait, [entries, next] as const)
-          }))
+        Stream.paginate(
+          undefined,
+          () =>
+            Effect.flatMap(resumeInSlice(read), ({ advance, changed, entries, hasMore }) => {
+              advance(entries.length)
+              const isFollowing = changed !== undefined
+              const next = hasMore || isFollowing ? Option.some(undefined) : Option.none()
+              const wait = isFollowing && entries.length === 0 ? changed : Effect.void
+              return Effect.as(wait, [entries, next] as const)
+            })
+        )
     )
   ))

@@ -1,14 +1,16 @@
 /**
- * Wraps each read of a transaction attempt that has to wait for the store, for two purposes:
+ * Wraps each read of a transaction attempt that has to wait for the store, for three purposes:
  *
  * - It counts the reads in flight. A server's handler may wait only for the store, so one that waits while the count is
  *   zero is doing something forbidden, such as sleeping.
  * - It keeps a read's failure in the attempt, so that the body cannot catch the failure and commit anyway.
+ * - It resumes the application's code only in a time slice, because the reads of hundreds of handlers can end together.
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import { deriveRead, isResolved } from "../../../base/runtime/eager.ts"
+import type { WorkScheduler } from "../../../base/scheduling/scheduler.ts"
 import { abortBody } from "../failures.ts"
 
 export interface ReadingAttempt {
@@ -19,6 +21,8 @@ export interface ReadingAttempt {
   pendingReads: number
   /** Called whenever an in-flight read completes. */
   readListeners: Set<() => void> | undefined
+  /** The scheduler of the process, if the body can run the application's code. */
+  timeSlices: WorkScheduler | undefined
   /** Called when a read misses the cache. It may return a prefetch (`lookAhead.ts`), for which the read waits first. */
   onMiss: (() => Effect.Effect<unknown> | undefined) | undefined
 }
@@ -47,6 +51,9 @@ export const trackRead = <A>(tx: ReadingAttempt, read: Effect.Effect<A, BackendE
     tx.pendingReads++
     return Effect.matchCauseEffect(read, {
       onSuccess: (value) => {
+        // The read stays in flight during this wait, which is not the handler's fault.
+        const wait = tx.timeSlices?.waitToResume()
+        if (wait !== undefined) return Effect.as(Effect.onExitPrimitive(wait, () => endRead(tx)), value)
         endRead(tx)
         return Effect.succeed(value)
       },
@@ -63,7 +70,7 @@ export const trackRead = <A>(tx: ReadingAttempt, read: Effect.Effect<A, BackendE
   return deriveRead(read, tracked)
 }
 
-const endRead = (tx: ReadingAttempt): void => {
+const endRead = (tx: ReadingAttempt): undefined => {
   tx.pendingReads--
   tx.readListeners?.forEach((listener) => listener())
 }
