@@ -55,8 +55,8 @@ class GuestCalls extends DirectBatcher {
     return this.#isServerBusy() || backoffOf(this.server, message.tag).skipsNext()
   }
 
-  /** The reply comes from the host, so the call goes on when the guest stops. */
-  awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+  /** Cancels nothing: the reply comes from the host, so the call goes on when the guest stops. */
+  cancelOnStop<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
     return reply
   }
 

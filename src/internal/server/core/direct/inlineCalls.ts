@@ -53,7 +53,7 @@ class InlineCalls extends DirectBatcher {
     return occupancy?.needsStoreCheck(key) === true
   }
 
-  awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+  cancelOnStop<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
     return cancelOnEnd(this.server, reply)
   }
 

@@ -95,12 +95,12 @@ const replyAfter = (batcher: DirectBatcher, call: PendingCall, progress: Message
     case "Enqueue":
       return batcher.awaitQueued(enqueueAndAwaitReply(server, call, progress))
     case "ReplyPending":
-      return batcher.awaitReply(awaitReply(server, call))
+      return batcher.cancelOnStop(awaitReply(server, call))
     case "Handled": {
       // "In progress" means that an earlier call with this idempotency key, the original, has no reply yet.
       const { key } = call.checked
       if (key === undefined || !Replies.isInProgress(progress.reply!)) return Effect.succeed(progress.reply!)
-      return batcher.awaitReply(awaitOriginalReply(server, key))
+      return batcher.cancelOnStop(awaitOriginalReply(server, key))
     }
   }
 }

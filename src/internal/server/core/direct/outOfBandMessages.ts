@@ -38,8 +38,7 @@ class OutOfBandMessages extends DirectBatcher {
     return false
   }
 
-  /** Waits for a reply that comes after the commit, unless the server's handle stops first. */
-  awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+  cancelOnStop<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
     return cancelOnEnd(this.server, reply)
   }
 
