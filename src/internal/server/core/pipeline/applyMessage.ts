@@ -7,6 +7,7 @@
  * `finish.ts` writes it, and nothing takes effect before the transaction commits.
  */
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
 import { forgetCountedTypes } from "../../../jobs/operations/countedTypes.ts"
 import { NO_ACTIONS, prepareActions } from "../actions/prepare.ts"
@@ -67,7 +68,7 @@ const applyMessage = Effect.fnUntracedEager(function*(
   const encoded = returned.reply && Replies.encode(message, returned.reply)
   const result = encoded?.problem === undefined
     ? returned
-    : rejectReply(batch, input, { state, writeCount }, returned, encoded)
+    : Result.getOrThrow(rejectReply(batch, input, { state, writeCount }, returned, encoded))
   // If the new state violates a unique index, an error reply replaces the result.
   const handled = yield* updateIndexes(batch, input, state, result)
   const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, tx, message.tag, handled)
