@@ -127,16 +127,13 @@ const ANY_ID = "0".repeat(IDENTITY_LENGTH)
 /**
  * Encodes and decodes a message that bypasses the queue, so that the same size limits and schema conversions apply as to a
  * queued message. Returns the encoded and the decoded payload, and the recipient's own declaration of the message, because a
- * sender in another bundle has other classes.
+ * sender in another bundle has other classes. `unpackPayload` makes another copy from `packed`.
  */
 export const roundTripPayload = (
   server: Recipient,
   checked: CheckedMessage,
   caller: Envelopes.Caller | undefined
-): Result.Result<
-  { readonly data: unknown; readonly payload: unknown; readonly message: Message },
-  PayloadTooLarge | InvalidPayload
-> => {
+): Result.Result<UnpackedPayload, PayloadTooLarge | InvalidPayload> => {
   // An envelope holds the payload in an array, which counts towards the limit of its depth.
   const packed = tryPackValue([checked.data ?? null])
   // Only a payload that is invalid or near the limit needs the envelope, for its error.
@@ -145,12 +142,28 @@ export const roundTripPayload = (
     if (Result.isFailure(envelope)) return Result.fail(envelope.failure)
   }
   const message = server.definition.messages.get(checked.message.tag) ?? checked.message
-  const [data] = decodeMsgpack(Result.getOrThrow(packed), []) as [unknown]
-  if (message.payload === undefined) return Result.succeed({ data, payload: undefined, message })
+  return unpackPayload(server, message, Result.getOrThrow(packed))
+}
+
+/** A payload in its three forms: as bytes, as the JSON value `data`, and as its handler receives it. */
+export interface UnpackedPayload {
+  readonly message: Message
+  readonly packed: Uint8Array
+  readonly data: unknown
+  readonly payload: unknown
+}
+
+export const unpackPayload = (
+  server: Recipient,
+  message: Message,
+  packed: Uint8Array
+): Result.Result<UnpackedPayload, InvalidPayload> => {
+  const [data] = decodeMsgpack(packed, []) as [unknown]
+  if (message.payload === undefined) return Result.succeed({ message, packed, data, payload: undefined })
   const decoded = getCodec(message.payload).decode(data)
   return Result.isFailure(decoded)
     ? Result.fail(invalidPayload(server, message.tag, decoded.failure))
-    : Result.succeed({ data, payload: decoded.success, message })
+    : Result.succeed({ message, packed, data, payload: decoded.success })
 }
 
 /** An encoded cast. */

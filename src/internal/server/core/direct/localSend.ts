@@ -143,10 +143,10 @@ const toDirectMessage = (
   checked: CheckedMessage,
   caller: Envelopes.Caller | undefined
 ): Result.Result<DirectMessage, InvalidPayload | PayloadTooLarge> =>
-  Result.map(roundTripPayload(server, checked, caller), ({ data, message, payload }) => {
+  Result.map(roundTripPayload(server, checked, caller), ({ data, message, packed, payload }) => {
     const { expiresMillis, key } = checked
     const input = { id, message, payload, caller, attempt: 1, trace: undefined, timer: undefined, key, expiresMillis }
-    return { input, data }
+    return { input, data, packed }
   })
 
 /** Runs `effect`, or fails immediately if the server has stopped in this process. */
