@@ -7,7 +7,8 @@ import { WorkScheduler } from "../../../src/internal/base/scheduling/scheduler.t
 import { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
 import { Member } from "../../../src/internal/store/transaction/contention/sharedCommit.ts"
 import * as Bursts from "./bursts.ts"
-import { bursts, rareFaults, scenarios } from "./scenarios.ts"
+import * as Carts from "./carts.ts"
+import { bursts, carts, rareFaults, scenarios } from "./scenarios.ts"
 
 /** A test ends at the first seed that suffices. Any change of the library can change which seed that is. */
 const SEEDS = Array.from({ length: 40 }, (_, index) => index + 1)
@@ -93,3 +94,25 @@ for (const isHosted of [false, true]) {
       }))
   })
 }
+
+describe("calls with idempotency keys", () => {
+  const runSeed = (seed: number, observed = Carts.makeObservations()) =>
+    Effect.provide(carts("carts", rareFaults, () => observed).run(seed), Logger.layer([]))
+
+  it.live("the simulator repeats calls in attempts that assume their keys to be new", () =>
+    Effect.gen(function*() {
+      for (const seed of SEEDS) {
+        const observed = Carts.makeObservations()
+        assert.deepStrictEqual((yield* runSeed(seed, observed)).problems, [], `seed ${seed}`)
+        if (observed.speculatedDuplicates > 0) return
+      }
+      assert.fail(`no duplicate has speculated with the seeds ${SEEDS.join(", ")}`)
+    }))
+
+  it.live("the simulator detects a duplicate whose speculative reads are not validated", () =>
+    Effect.gen(function*() {
+      vi.spyOn(SimulatedSpeculation.prototype, "validate").mockReturnValue(Effect.void)
+      for (const seed of SEEDS) if ((yield* runSeed(seed)).problems.includes("an item was added twice")) return
+      assert.fail(`seeds ${SEEDS.join(", ")} passed`)
+    }))
+})

@@ -6,6 +6,7 @@ import { allFaults, type Faults, run, type SimulationStuck, type World } from ".
 import * as Bank from "./bank.ts"
 import * as Bursts from "./bursts.ts"
 import * as Callers from "./callers.ts"
+import * as Carts from "./carts.ts"
 import * as Contention from "./contention.ts"
 import * as Continuations from "./continuations.ts"
 import * as Deploys from "./deploys.ts"
@@ -423,6 +424,23 @@ export const bursts = (name: string, faults: Faults, isHosted: boolean, makeObse
     })
   })
 
+export const carts = (name: string, faults: Faults, makeObservations = Carts.makeObservations): Scenario =>
+  scenario({
+    name,
+    tenant: "carts",
+    faults: { ...faults, latencyMillis: 2 },
+    makeObservations,
+    check: Carts.check,
+    program: Effect.fnUntraced(function*(world, observed) {
+      observed.dueMillis = (yield* Clock.currentTimeMillis) + 60_000
+      yield* world.spawn("follower", Carts.follow(observed), RESTART)
+      for (const host of ["host one", "host two"]) yield* world.spawn(host, Carts.host(observed, { shops: true }))
+      yield* awaitAll(world, { guest: Carts.guest(observed) })
+      yield* Effect.sleep("20 seconds")
+      return yield* Carts.settle(world, observed)
+    })
+  })
+
 const rewind = (name: string, faults: Faults): Scenario =>
   scenario({
     name,
@@ -597,6 +615,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   linearizability("linearizability", allFaults),
   bursts("bursts", rareFaults, false),
   bursts("bursts-hosted", rareFaults, true),
+  carts("carts", rareFaults),
   contention("contention"),
   competingConsumers("competing-consumers"),
   hosting("hosting", allFaults),

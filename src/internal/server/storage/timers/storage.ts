@@ -8,8 +8,8 @@
  * must not be handled. Each setting of a timer therefore has a unique token, its _generation_.
  *
  * 1. Timers with the same due time sort in the order in which they were set, regardless of clocks. For that, the key
- *    has the read `version` of the transaction that set the timer, and a counter within it, `index`. The generation
- *    distinguishes timers of transactions with the same read version.
+ *    has a `version`, which is normally the read version of the transaction that set the timer, and a counter within
+ *    that transaction, `index`. The generation distinguishes timers of transactions with the same version.
  * 2. A timer's message carries the generation, and is valid only while the id record still has it. After a timer's last
  *    firing, the id record therefore stays until the message is handled.
  */
