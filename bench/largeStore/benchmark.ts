@@ -109,6 +109,7 @@ const measureKinds = async (ask: Ask): Promise<KindsRound> => {
 export const catchUp: Benchmark = {
   about: "Jobs, timers and leases beside a backlog of expired data, and bytes on disk, always in one round",
   packages: [],
+  warmsUpOnce: true,
   hasOneRound: true,
   cases: [{
     id: "backlogs",
@@ -121,6 +122,7 @@ export const catchUp: Benchmark = {
 export const retention: Benchmark = {
   about: "Jobs, keys, events, history and executions while a short retention removes them, always in one round",
   packages: [],
+  warmsUpOnce: true,
   hasOneRound: true,
   cases: [{
     id: "steady",

@@ -326,6 +326,7 @@ export const TABLES = {
   jobs: rateTables,
   workflows: rateTables,
   reads: readsTable,
+  burst: rateTables,
   sqlite: rateTables,
   bulkJobs: rateTables,
   dataJobs: rateTables,

@@ -67,6 +67,7 @@ const start = (file: string): Contender["start"] => async (environment) => {
 export const steadyState: Benchmark = {
   about: "The carts beside SQL, while keys and events expire as fast as they are added",
   packages: [],
+  warmsUpOnce: true,
   defaults: { rounds: 1, seconds: 15 },
   cases: [{
     id: "many",

@@ -67,6 +67,13 @@ export interface Benchmark {
   readonly fixedOptions?: Record<"slowSyncMillis" | "delayMillis", number>
   /** Whether it can be measured only once for each start of a contender. */
   readonly hasOneRound?: boolean
+  /** Whether its warm-up fills the store, and so must not be repeated before each round. */
+  readonly warmsUpOnce?: boolean
+  /**
+   * The least time for which a contender is idle before each round, in place of a new warm-up. The contenders of all
+   * cases then take turns together, so that they share their pauses.
+   */
+  readonly pauseSeconds?: number
   /** Its own defaults for options of the command line. */
   readonly defaults?: Partial<Record<"rounds" | "seconds", number>>
   readonly cases: ReadonlyArray<Case>
@@ -97,7 +104,10 @@ export interface Results<R extends Round = Round> {
 }
 
 /** V8 needs about this long to optimize the path of a call. */
-export const WARM_UP_SECONDS = 25
+export const WARM_UP_SECONDS = 30
+
+/** While a contender waits for its turn, V8 discards much of its optimized code. So it warms up again before each round. */
+export const REWARM_SECONDS = 8
 
 export const EFFECT_DGEN = { id: "dgen", title: "effect-dgen" }
 
