@@ -5,6 +5,10 @@ import { Backend, type BackendError } from "../../../src/index.ts"
 import { backendError } from "../../../src/internal/backend/shared/errors.ts"
 import { monotonicMillis } from "../../../src/internal/base/time/clock.ts"
 
+/** The function of this name in `support/commits.ts` needs Vitest, which the benchmarks do not load. */
+const createsCommitMarker = ({ mutations: [first] }: Backend.CommitRequest): boolean =>
+  first?.op === "set" && first.value.length === 0 && Buffer.from(first.key).includes("\x02commit\0")
+
 /** The cost of a read, in written keys. */
 const READ_COST = 0.25
 
@@ -19,7 +23,10 @@ export class LimitedStore {
   requestCount = 0
   /** The time for which the store has worked. */
   workMillis = 0
-  /** Speculative reads count, because the commit checks them. A round trip carries the requests of one instant. */
+  /**
+   * Speculative reads count, because the commit checks them. A round trip carries the requests of one instant. The
+   * creation of a commit marker does not count, because it depends on which transactions happen to overlap.
+   */
   readonly counts = { reads: 0, writes: 0, commits: 0, roundTrips: 0 }
   #lastRequestMillis = NaN
   #busyUntilMillis = 0
@@ -52,13 +59,14 @@ export class LimitedStore {
   #limit(driver: Backend.DriverTransaction, clock: Clock.Clock): Backend.DriverTransaction {
     const request = <A>(
       mutations: ReadonlyArray<Backend.Mutation>,
-      run: () => Effect.Effect<A, BackendError.BackendError>
+      run: () => Effect.Effect<A, BackendError.BackendError>,
+      isCounted = true
     ) =>
       Effect.suspend(() => {
         if (this.isAway) return Effect.fail(backendError("Unavailable", "the store is away"))
         this.requestCount++
         const now = monotonicMillis(clock)
-        this.#count(mutations.length, now)
+        if (isCounted) this.#count(mutations.length, now)
         if (this.keysPerSecond === Infinity && this.roundTripMillis === 0) return run()
         const cost = mutations.length === 0 ? READ_COST : mutations.reduce((sum, mutation) => sum + costOf(mutation), 0)
         this.#busyUntilMillis = Math.max(now, this.#busyUntilMillis) + this.#stallMillis +
@@ -79,7 +87,7 @@ export class LimitedStore {
       commit: (writes, onPreCommit) =>
         writes.mutations.length === 0
           ? driver.commit(writes, onPreCommit)
-          : request(writes.mutations, () => driver.commit(writes, onPreCommit))
+          : request(writes.mutations, () => driver.commit(writes, onPreCommit), !createsCommitMarker(writes))
     }
   }
 }
