@@ -198,20 +198,7 @@ export class PendingReplies {
 
   /** Delivers the new entries of the log and waits for the next notification. */
   #read(loop: WatchLoop) {
-    const { log, watchKey } = replyLogKeys(this.#target.prefix, this.#instance)
-    const read = withAttempt((tx) =>
-      Effect.gen({ self: this }, function*() {
-        loop.watch(tx, watchKey)
-        const after = { begin: keyAfter(this.#cursor), end: Ranges.endOf(log) }
-        const entries = yield* Chunks.peek(tx, after, PAGE_ROWS, "appended")
-        const last = entries.at(-1)?.keys.at(-1)
-        // Unless the page was full, the attempt's cache answers this read.
-        const more = yield* last === undefined
-          ? readAfter(tx, log, this.#cursor, 1)
-          : tx.getRange(keyAfter(last), after.end, { limit: 1, snapshot: true })
-        return { entries, more }
-      })
-    )
+    const read = withAttempt((tx) => Effect.gen(() => this.#readPage(tx, loop)))
     const deliver = Effect.map(transact(this.#target, read), ({ entries, more }) => {
       const isCursorInvalid = more === undefined
       if (isCursorInvalid || more.length > 0) loop.wake()
@@ -219,6 +206,19 @@ export class PendingReplies {
       else this.#deliver(entries)
     })
     return Effect.andThen(this.#hasWaiters.await, loop.iterate(deliver))
+  }
+
+  *#readPage(tx: Attempt, loop: WatchLoop) {
+    const { log, watchKey } = replyLogKeys(this.#target.prefix, this.#instance)
+    loop.watch(tx, watchKey)
+    const after = { begin: keyAfter(this.#cursor), end: Ranges.endOf(log) }
+    const entries = yield* Chunks.peek(tx, after, PAGE_ROWS, "appended")
+    const last = entries.at(-1)?.keys.at(-1)
+    // Unless the page was full, the attempt's cache answers this read.
+    const more = yield* last === undefined
+      ? readAfter(tx, log, this.#cursor, 1)
+      : tx.getRange(keyAfter(last), after.end, { limit: 1, snapshot: true })
+    return { entries, more }
   }
 
   /**

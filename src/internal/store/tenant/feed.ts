@@ -197,12 +197,7 @@ class FeedLoader {
 
   /** Loads and publishes the values. A batch is halved if one of its values may be the cause of a failure. */
   #load(batch: ReadonlyArray<Feed>): Effect.Effect<void, BackendError> {
-    const read = Effect.fnUntraced(function*(tx: Attempt) {
-      const readKeys = ({ source }: Feed) => allReads(keysOf(source).map((key) => tx.get(key, "snapshot")))
-      const values = yield* allReads(batch.map(readKeys))
-      const concurrency = tx.keyspace.backend.isRemote ? "unbounded" : 1
-      return yield* Effect.forEach(batch, (feed, index) => loadFeed(tx, feed, values[index]![0]), { concurrency })
-    })
+    const read = (tx: Attempt) => loadFeeds(tx, batch)
     return Effect.matchEffect(runTransaction(this.#tenant, read, { maxAttempts: MAX_ATTEMPTS }), {
       onSuccess: (results) =>
         Effect.forEach(results, ({ bytes, feed, update }) => {
@@ -218,6 +213,13 @@ class FeedLoader {
     })
   }
 }
+
+const loadFeeds = Effect.fnUntraced(function*(tx: Attempt, batch: ReadonlyArray<Feed>) {
+  const readKeys = ({ source }: Feed) => allReads(keysOf(source).map((key) => tx.get(key, "snapshot")))
+  const values = yield* allReads(batch.map(readKeys))
+  const concurrency = tx.keyspace.backend.isRemote ? "unbounded" : 1
+  return yield* Effect.forEach(batch, (feed, index) => loadFeed(tx, feed, values[index]![0]), { concurrency })
+})
 
 /** Delivers the result of the feed's current load, without blocking the event loop if there are many subscribers. */
 const publish = (feed: Feed, update: Update<unknown, unknown>): Effect.Effect<void> => {

@@ -164,12 +164,14 @@ const detectKillOnTimeout = (server: ServerInstance, effect: Effect.Effect<unkno
     return Effect.catchIf(
       effect,
       (error) => error instanceof CallTimeout && hasWritten(),
-      Effect.fnUntraced(function*(error) {
-        const exists = yield* Effect.option(Effect.timeout(Clients.exists(server), INTERRUPTED_WAIT_MILLIS))
-        if (Option.getOrElse(exists, () => true)) return yield* Effect.fail(error)
-        stopKilled(server)
-        return yield* new ServerKilled(serverIdentity(server))
-      })
+      (error) => explainTimeout(server, error)
     )
   })
 }
+
+const explainTimeout = Effect.fnUntraced(function*(server: ServerInstance, error: unknown) {
+  const exists = yield* Effect.option(Effect.timeout(Clients.exists(server), INTERRUPTED_WAIT_MILLIS))
+  if (Option.getOrElse(exists, () => true)) return yield* Effect.fail(error)
+  stopKilled(server)
+  return yield* new ServerKilled(serverIdentity(server))
+})
