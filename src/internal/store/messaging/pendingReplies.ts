@@ -26,6 +26,7 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
 import { backgroundLoop, whenRequested } from "../../base/background/backgroundLoop.ts"
+import { TransientMap } from "../../base/collections/transientMap.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import { keyAfter } from "../../base/encoding/singleKey.ts"
@@ -108,7 +109,7 @@ export const CurrentPendingReplies = optionalReference<PendingReplies>("tenant/P
 
 /** The calls of one tenant layer that are waiting for a reply. */
 export class PendingReplies {
-  readonly #waiting = new Map<number, Deferred.Deferred<Uint8Array, "stopped">>()
+  readonly #waiting = new TransientMap<number, Deferred.Deferred<Uint8Array, "stopped">>()
   readonly #target: TransactionTarget
   readonly #instance: Uint8Array
   readonly #hasWaiters = Latch.makeUnsafe(false)
@@ -143,7 +144,7 @@ export class PendingReplies {
   register() {
     const id = this.#nextId++
     const deferred = Deferred.makeUnsafe<Uint8Array, "stopped">()
-    this.#waiting.set(id, deferred)
+    this.#waiting.add(id, deferred)
     return {
       id,
       reply: Effect.suspend(() => {
@@ -160,7 +161,7 @@ export class PendingReplies {
 
   /** Returns whether `instance` is the id of this tenant layer and the call `id` is still waiting. */
   has(instance: Uint8Array, id: number): boolean {
-    return this.#waiting.has(id) && this.isOwn(instance)
+    return this.#waiting.get(id) !== undefined && this.isOwn(instance)
   }
 
   isOwn(instance: Uint8Array): boolean {

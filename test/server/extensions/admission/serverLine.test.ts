@@ -1,6 +1,7 @@
 /** Tests the line of the calls to one server alone, because a burst of this size would be slow with real calls. */
 import { assert } from "@effect/vitest"
 import { Schema } from "effect"
+import { TransientMap } from "../../../../src/internal/base/collections/transientMap.ts"
 import { PermitPool } from "../../../../src/internal/base/scheduling/permitPool.ts"
 import { compileDefinition } from "../../../../src/internal/server/definition/compile.ts"
 import { Applicant } from "../../../../src/internal/server/extensions/admission/applicant.ts"
@@ -17,7 +18,7 @@ race("a long line of calls that end as soon as they are admitted does not overfl
     process: { pool: new PermitPool(CALL_POLICY, now), now, store: undefined },
     tenant,
     definition: compileDefinition("Shop", { state: Schema.Int, messages: {} }),
-    lines: new Map(),
+    lines: new TransientMap(),
     queuedLines: new Set(),
     waitingCount: 0,
     isReviewing: false,
