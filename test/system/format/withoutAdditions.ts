@@ -7,6 +7,7 @@ import { Effect, Result } from "effect"
 import type { Backend } from "effect-dgen"
 import { vi } from "vitest"
 import { packValue, unpackValue } from "../../../src/internal/base/encoding/codec.ts"
+import { addBytes } from "../../../src/internal/base/encoding/counters.ts"
 import { MsgpackWriter } from "../../../src/internal/base/encoding/msgpack.ts"
 import * as Dump from "./dump.ts"
 import { read, readDumps } from "./fixtures.ts"
@@ -104,8 +105,26 @@ const isLastFailure = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).i
 /** This workflow of `crashes.ts` exists only to store an ending, which the first fixture cannot have. */
 const isOfRental = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02Rental%00")
 
+const EAGER_ACTIONS = /(?<=%02effect-dgen\/durable%00.*%02count%00)%02run%00%02none%00%02running%00$/
+
+/**
+ * The format has a counter for the jobs that start eagerly, which the fixture's durable actions did not do. This counts
+ * them as added and then claimed.
+ */
+const countAsClaimed = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> => {
+  const values = new Map(rows.map(({ key, value }) => [Dump.escape(key), value]))
+  for (const [key, count] of values.entries().filter(([key]) => EAGER_ACTIONS.test(key)).toArray()) {
+    values.delete(key)
+    for (const transition of ["%02other%00%02none%00%02pending%00", "%02run%00%02pending%00%02running%00"]) {
+      const counter = key.replace(EAGER_ACTIONS, transition)
+      values.set(counter, addBytes(values.get(counter), count))
+    }
+  }
+  return Array.from(values, ([key, value]) => ({ key: Dump.unescape(key), value }))
+}
+
 export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
-  rows.filter((row) => !isLastFailure(row) && !isOfRental(row)).flatMap((row) => {
+  countAsClaimed(rows).filter((row) => !isLastFailure(row) && !isOfRental(row)).flatMap((row) => {
     const table = tableNameOf(row)
     if (table === undefined) return [row]
     return frozen.has(table) ? [{ key: row.key, value: DROP_FIELDS[table]?.(row.value) ?? row.value }] : []

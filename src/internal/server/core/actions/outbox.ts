@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { roundTrip } from "../../../base/encoding/codec.ts"
 import { canonicalPayload } from "../../../base/encoding/identity.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import { spanTraceContext } from "../../../base/telemetry/traceContext.ts"
 import { DATA_LIMIT_BYTES } from "../../../jobs/definition/model.ts"
 import { declareSecrets } from "../../../jobs/storage/manifest.ts"
@@ -16,13 +17,14 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { nextIdentity } from "../../../store/transaction/identities.ts"
 import { traceToStore } from "../../../store/transaction/strictMode.ts"
 import type { ActionRequest } from "../../definition/model.ts"
+import { startHeadEagerly } from "../../features/outbox/eagerStart.ts"
 import { type DurableActionData, getActionJobModels } from "../../features/outbox/jobs.ts"
 import type { OutboxEntry } from "../../features/outbox/layout.ts"
 import { appendToOutbox } from "../../features/outbox/storage.ts"
 import { checkPayloadSize, invalidPayload } from "../../storage/payloadErrors.ts"
 import type { HandlerResult } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { outboxHint } from "../instance/reads.ts"
+import { outboxHint, outboxReads } from "../instance/reads.ts"
 
 const encodeDurable = (
   server: ServerInstance,
@@ -69,18 +71,26 @@ export const encodeDurableActions = (
 /**
  * Appends durable actions to the outbox. It first stores which parts of their payloads are secret, so that tools
  * without the definition can hide those.
+ *
+ * With `isFinal`, no code of the application follows in the transaction, so the first action may start eagerly. After a
+ * `callTx`, the caller could still remove the action, which must then not run.
  */
 export const enqueueDurableActions = (
   server: ServerInstance,
   tx: Attempt,
-  entries: DurableActions
+  entries: DurableActions,
+  isFinal: boolean
 ): Effect.Effect<void> => {
   outboxHint.record(tx, server.definition, entries.length === 0 ? "unneeded" : "needed")
   if (entries.length === 0) return Effect.void
   const tags = new Set(entries.map(({ tag }) => tag))
-  const models = getActionJobModels(server.definition)
-  return Effect.flatMap(
-    Effect.forEach(tags, (tag) => declareSecrets(tx, models.get(tag)!), { discard: true }),
-    () => appendToOutbox(tx, server.definition.name, server.keys.tuid, entries)
-  )
+  const { definition, keys } = server
+  const models = getActionJobModels(definition)
+  const start = isFinal && !tx.isLookAhead ? startHeadEagerly(tx, definition, keys.tuid) : undefined
+  const prepare = allReads([
+    // A batch that has not expected a durable action has not fetched these keys.
+    start === undefined ? Effect.void : tx.prefetch(() => outboxReads(tx, definition, keys)),
+    Effect.forEach(tags, (tag) => declareSecrets(tx, models.get(tag)!), { discard: true })
+  ])
+  return Effect.flatMap(prepare, () => appendToOutbox(tx, definition.name, keys.tuid, entries, start))
 }

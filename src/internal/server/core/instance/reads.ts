@@ -8,6 +8,7 @@ import { needsWarmUp } from "../../../store/transaction/reads/warmUp.ts"
 import type { Definition } from "../../definition/model.ts"
 import { getEventLogKeys } from "../../features/events/layout.ts"
 import { Catalogs } from "../../features/indexes/storage.ts"
+import { readsOfEagerStart } from "../../features/outbox/eagerStart.ts"
 import { NextSequences } from "../../features/outbox/layout.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { ReadHint } from "../../storage/readHint.ts"
@@ -30,8 +31,8 @@ export const eventLogReads = (tx: Attempt, { events, name }: Definition, keys: S
 /** Remembers whether a definition's recent batches have requested durable actions. */
 export const outboxHint = new ReadHint()
 
-/** Returns the key that a batch reads in order to store durable actions, if it will probably request one. */
+/** Returns the keys that a batch reads in order to store durable actions, if it will probably request one. */
 export const outboxReads = (tx: Attempt, definition: Definition, keys: ServerKeys): ReadonlyArray<Uint8Array> =>
   definition.hasDurableActions && outboxHint.isLikely(tx, definition)
-    ? [NextSequences.in(tx.prefix, [definition.name]).pack([keys.tuid])]
+    ? [NextSequences.in(tx.prefix, [definition.name]).pack([keys.tuid]), ...readsOfEagerStart(tx, definition)]
     : []

@@ -82,20 +82,25 @@ export const clearOutbox = (tx: Attempt, name: string, tuid: Tuple.Tuple): void 
   NextSequences.in(tx.prefix, [name]).clear(tx, [tuid])
 }
 
-/** Adds the job for an action and records it as the head of the outbox. */
-const makeHead = (tx: Attempt, name: string, tuid: Tuple.Tuple, { id, tag, ...job }: OutboxEntry) => {
+/** Adds the job of a new head as running, or returns `false`. `isAlone` is whether no action waits behind it. */
+export type StartHead = (entry: OutboxEntry, isAlone: boolean) => Effect.Effect<boolean>
+
+const recordHead = (tx: Attempt, name: string, tuid: Tuple.Tuple, { id, tag }: OutboxEntry): void => {
   Heads.in(tx.prefix, [name]).set(tx, [tuid], { tag, id })
   // Adding zero creates the tag's row if it is missing, without a conflict.
   Tags.in(tx.prefix, [name]).add(tx, [tag], 0)
-  return addEncoded(actionJobScope(tx, name, tag), id, { ...job, identity: id, requester: tuid })
 }
 
-/** Appends actions to a server's outbox in the given order. */
+const queueHead = (tx: Attempt, name: string, tuid: Tuple.Tuple, { id, tag, ...job }: OutboxEntry) =>
+  addEncoded(actionJobScope(tx, name, tag), id, { ...job, identity: id, requester: tuid })
+
+/** Appends actions to a server's outbox in the given order. A new head that `start` does not take waits for a claim. */
 export const appendToOutbox = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
   tuid: Tuple.Tuple,
-  entries: ReadonlyArray<OutboxEntry>
+  entries: ReadonlyArray<OutboxEntry>,
+  start: StartHead = () => Effect.succeed(false)
 ): Effect.fn.Return<void> {
   const sequences = NextSequences.in(tx.prefix, [name])
   const waiting = WaitingActions.in(tx.prefix, [name])
@@ -107,7 +112,8 @@ export const appendToOutbox = Effect.fnUntraced(function*(
   }
   for (const entry of entries) {
     if (next === undefined) {
-      yield* makeHead(tx, name, tuid, entry)
+      recordHead(tx, name, tuid, entry)
+      if (!(yield* start(entry, entries.length === 1))) yield* queueHead(tx, name, tuid, entry)
       next = 0
     } else {
       waiting.set(tx, [tuid, next], entry)
@@ -139,7 +145,8 @@ export const promoteNextAction = Effect.fnUntraced(function*(
   }
   waiting.remove(tx, row)
   countWaiting(tx, name, row.value?.tag, -1)
-  yield* makeHead(tx, name, tuid, entry)
+  recordHead(tx, name, tuid, entry)
+  yield* queueHead(tx, name, tuid, entry)
 })
 
 /** Returns the reads with which `advanceOutbox` finds the head and the first row. */

@@ -18,6 +18,12 @@ import type { Attempt } from "../attempt/attempt.ts"
 /** Number of consecutive correct predictions required before a caller speculates. */
 export const MIN_HIT_STREAK = 8
 
+/** The arguments of `speculate`, for a prediction that one transaction makes for a later one. */
+export interface Prediction {
+  readonly range: KeyRange
+  readonly value: Uint8Array | undefined
+}
+
 /** Predicts the result of a following read: the value of a key, or `undefined` for an empty range. */
 export const speculate = (tx: Attempt, range: KeyRange, value: Uint8Array | undefined): void => {
   if (tx.maySpeculate && tx.driver.speculativeReads?.assume(range, value) === true) tx.hasSpeculated = true
