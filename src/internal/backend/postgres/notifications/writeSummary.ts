@@ -31,19 +31,29 @@ export const summarize = (rwSets: ReadonlyArray<ReadWriteSet>): WriteSummary => 
   return { keyHashes: [...keyHashes], ranges }
 }
 
-/** Size of an AES block, and so of an initialization vector. */
+/** Size of an AES block, and so of an initialization vector (IV). */
 const IV_BYTES = 16
 
-/** Each request for random bytes costs as much as encrypting a summary, so one request serves many. */
-const IVS_PER_REQUEST = 256
+/** An IV has this many random bytes. The rest counts the blocks that its cipher has encrypted. */
+const NONCE_BYTES = 12
+
+/** Creating a cipher costs more than encrypting a summary, so one cipher serves this many. */
+const SUMMARIES_PER_CIPHER = 256
+
+/** A cipher, and the IV with which a reader can decrypt its next block. */
+interface KeyStream {
+  readonly cipher: Cipheriv
+  readonly iv: Buffer
+  remainingSummaries: number
+}
 
 /**
- * Converts summaries to and from base64 text: a random initialization vector, then the encrypted number of hashes, the
+ * Converts summaries to and from base64 text: an initialization vector, then the encrypted number of hashes, the
  * hashes and the length-prefixed range bounds.
  */
 export class SummaryCodec {
   readonly #key: KeyObject
-  #unusedRandom: Buffer = Buffer.alloc(0)
+  #stream: KeyStream | undefined
 
   constructor(storeId: string) {
     this.#key = createSecretKey(hmac(storeId, "summary key"))
@@ -52,15 +62,18 @@ export class SummaryCodec {
   encode({ keyHashes, ranges }: WriteSummary): string {
     const bounds = ranges.flat()
     const length = bounds.reduce((sum, bound) => sum + 2 + bound.length, 4 + 4 * keyHashes.length)
-    const plain = Buffer.allocUnsafe(length)
+    // The next summary must begin at a block, so the padding is encrypted too.
+    const plain = Buffer.allocUnsafe(Math.ceil(length / IV_BYTES) * IV_BYTES)
     let offset = plain.writeInt32BE(keyHashes.length)
     for (const hash of keyHashes) offset = plain.writeInt32BE(hash, offset)
     for (const bound of bounds) {
       offset = plain.writeUint16BE(bound.length, offset)
       offset += plain.write(bound, offset, "latin1")
     }
-    const iv = this.#takeIv()
-    return Buffer.concat([iv, this.#makeCipher(iv).update(plain)]).toString("base64")
+    const { cipher, iv } = this.#takeStream()
+    const text = Buffer.concat([iv, cipher.update(plain)], IV_BYTES + length).toString("base64")
+    iv.writeUint32BE(iv.readUint32BE(NONCE_BYTES) + plain.length / IV_BYTES, NONCE_BYTES)
+    return text
   }
 
   /**
@@ -93,10 +106,13 @@ export class SummaryCodec {
     }
   }
 
-  #takeIv(): Buffer {
-    const random = this.#unusedRandom.length > 0 ? this.#unusedRandom : randomBytes(IVS_PER_REQUEST * IV_BYTES)
-    this.#unusedRandom = random.subarray(IV_BYTES)
-    return random.subarray(0, IV_BYTES)
+  #takeStream(): KeyStream {
+    if (this.#stream === undefined || this.#stream.remainingSummaries === 0) {
+      const iv = randomBytes(IV_BYTES).fill(0, NONCE_BYTES)
+      this.#stream = { cipher: this.#makeCipher(iv), iv, remainingSummaries: SUMMARIES_PER_CIPHER }
+    }
+    this.#stream.remainingSummaries--
+    return this.#stream
   }
 
   /** In counter mode, encryption and decryption are the same operation. */
