@@ -7,7 +7,7 @@ import { toReadWriteSet } from "../../../src/internal/backend/postgres/commits/w
 import type { Pool } from "../../../src/internal/backend/postgres/connections/pool.ts"
 import { IncarnationTracker } from "../../../src/internal/backend/postgres/incarnation.ts"
 import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
-import { Status } from "../../../src/internal/backend/postgres/sql/commitFunctions.ts"
+import { Status } from "../../../src/internal/backend/postgres/sql/commitSteps.ts"
 import { point, put } from "../../support/driver.ts"
 
 /** Adds the result rows of a call, or throws its error. */

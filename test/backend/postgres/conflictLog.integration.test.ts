@@ -128,7 +128,7 @@ describe("commit durability on PostgreSQL", () => {
       const [backend] = yield* backends(1, schema, server.url.replace("postgres@", `${ASYNC_ROLE}@`))
       yield* run(
         "CREATE TABLE seen (setting text); CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN " +
-          "INSERT INTO seen VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$; " +
+          "INSERT INTO public.seen VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$; " +
           `CREATE CONSTRAINT TRIGGER see AFTER INSERT ON ${schema}.data INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION see()`
       )
       yield* write(backend!, put("a", "1"))

@@ -7,7 +7,7 @@ import { ProcessRecordKeeper } from "../../../src/internal/store/processes/proce
 import { MIN_HIT_STREAK } from "../../../src/internal/store/transaction/reads/speculation.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { serverKeys } from "../../server/support.ts"
-import { bytes, commit, outcome, point, put, write } from "../../support/driver.ts"
+import { between, bytes, clear, commit, outcome, point, put, withDriver, write } from "../../support/driver.ts"
 import { itFrozen } from "../../support/frozenTime.ts"
 import { extendHeader } from "../../system/format/additions.ts"
 import { commitWrite, misspeculationTests, speculateAbsent, stored, withSpeculativeReads } from "../speculation.ts"
@@ -16,6 +16,12 @@ import { backends, freshSchema, holdPartitionLock, run, server, session, untilRo
 /** Repeats a call often enough that the next one reads speculatively. */
 const warmUp = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
   Effect.forEach(Array.from({ length: 4 * MIN_HIT_STREAK }), (_, index) => effect(index), { discard: true })
+
+/** Adds a pending commit with SQL, because a layer that had run `transactWith` could apply it in the background. */
+const setPending = (schema: string, key: string) =>
+  run(`INSERT INTO ${schema}.pending_commits (partition, ids, keys, summary, writes)
+    SELECT '', int8range(id, id, '[]'), '{}', '', ARRAY[('set', '${key}', '1', 0)::${schema}.mutation]
+      FROM nextval('${schema}.version') id`)
 
 describe("speculative reads on PostgreSQL", () => {
   misspeculationTests(itFrozen, Effect.suspend(() => backends(2)))
@@ -38,18 +44,55 @@ describe("speculative reads on PostgreSQL", () => {
     )
   }
 
+  // A commit that must wait for the lock checks its speculative reads before that wait, with another statement.
+  for (const lock of ["free", "taken"]) {
+    itFrozen(`a speculative commit sees hot keys, long keys and pending commits if the lock is ${lock}`, function*() {
+      const schema = freshSchema()
+      const backend = (yield* backends(1, schema))[0]!
+      const speculate = withSpeculativeReads(backend, commitWrite)
+      const result = lock === "free" ? speculate : Effect.scoped(Effect.gen(function*() {
+        const releaseLock = yield* holdPartitionLock(schema)
+        const speculated = yield* Effect.forkChild(speculate)
+        yield* Effect.andThen(untilRows("SELECT FROM this_database.locks WHERE NOT granted"), releaseLock)
+        return yield* Fiber.join(speculated)
+      }))
+      const resultAfter = (...mutations: Array<Backend.Mutation>) =>
+        Effect.andThen(write(backend, ...mutations), result)
+      const longKey = "q".repeat(3_000)
+      yield* write(backend, put("a", "1"), put("q1", ""))
+      yield* run(
+        `SELECT ${schema}.make_hot(key, last_value) FROM ${schema}.data, ${schema}.version WHERE key IN ('a', 'q1');
+        UPDATE ${schema}.conflict_log SET has_special_keys = true`
+      )
+      assert.strictEqual(yield* resultAfter(put("b", "")), "Conflict")
+      assert.strictEqual(yield* resultAfter(clear("q1")), "success")
+      assert.strictEqual(yield* resultAfter(put("a", "2")), "Conflict")
+      assert.strictEqual(yield* resultAfter(clear("a")), "Conflict")
+      assert.strictEqual(yield* resultAfter(put("a", "1"), put(longKey, "")), "Conflict")
+      assert.strictEqual(yield* resultAfter(clear(longKey)), "success")
+      yield* setPending(schema, "q2")
+      assert.strictEqual(yield* result, "Conflict")
+    })
+  }
+
+  itFrozen("a range that spans several partitions is not assumed", function*() {
+    const backend = (yield* backends(1))[0]!
+    yield* write(backend, put("a", "1"))
+    const assume = (begin: string) =>
+      withDriver(
+        backend,
+        (driver) => Effect.sync(() => driver.speculativeReads!.assume(between(begin, "r"), undefined))
+      )
+    assert.deepStrictEqual([yield* assume("q"), yield* assume("\x01")], [true, false])
+  })
+
   itFrozen("neither a speculative read nor a real one overlooks a pending commit", function*() {
     const schema = freshSchema()
     const [backend] = yield* backends(1, schema)
-    // A layer that had run `transactWith` could apply the commit in the background.
-    const setPending = (key: string) =>
-      run(`INSERT INTO ${schema}.pending_commits (partition, ids, keys, summary, writes)
-        SELECT '', int8range(id, id, '[]'), '{}', '', ARRAY[('set', '${key}', '1', 0)::${schema}.mutation]
-          FROM nextval('${schema}.version') id`)
     yield* write(backend!, put("a", "1"))
-    yield* setPending("q1")
+    yield* setPending(schema, "q1")
     assert.strictEqual(yield* withSpeculativeReads(backend!, commitWrite), "Conflict")
-    yield* setPending("b")
+    yield* setPending(schema, "b")
     assert.strictEqual(yield* stored(backend!, "b"), "1")
   })
 

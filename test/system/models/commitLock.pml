@@ -95,7 +95,8 @@ inline finish() {
 proctype session(byte slot) {
 end:
   do
-  /* `backend/postgres/sql/commitFunctions.ts` (commitProcedure, lockPartitions, checkConflicts) */
+  /* `backend/postgres/sql/commitFunctions.ts` (commitProcedure), `backend/postgres/sql/commitSteps.ts` (lockPartitions) */
+  /* `backend/postgres/sql/commitConflicts.ts` (checkConflicts) */
   :: atomic { (c.stage == COMMIT || c.stage == CONFIRM) && !IS_VERIFIED -> fail(RETRY) }
   :: atomic {
       c.stage == COMMIT && IS_VERIFIED && !isLocked

@@ -18,8 +18,8 @@ const insertAfter = (file: string, text: string, added: string): Patch => ({ fil
 export const NEXT_RELEASE: ReadonlyArray<Patch> = [
   // A changed function body, and its revision.
   insertAfter(
-    "backend/postgres/sql/commitFunctions.ts",
-    "has_rejections boolean; ${writeVariables(schema)}\nBEGIN",
+    "backend/postgres/sql/commitSteps.ts",
+    "has_rejections boolean; ${WRITE_VARIABLES}\nBEGIN",
     ` PERFORM nextval('${CALLS}');`
   ),
   insertAfter("backend/postgres/sql/schema.ts", "export const ROUTINES_REVISION = ", "1 + "),

@@ -44,7 +44,7 @@ import { partitionOf } from "./partitions.ts"
 import { SnapshotManager } from "./reads/snapshots.ts"
 import type { PostgresSettings } from "./settings.ts"
 import * as Literals from "./sql/literals.ts"
-import { bytea, placeholders } from "./sql/parameters.ts"
+import { bytea, withParameters } from "./sql/parameters.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
 import { internalsByBackend } from "./userTransaction/internals.ts"
 import { PendingCommits } from "./userTransaction/pendingCommits.ts"
@@ -95,7 +95,10 @@ const makeChangeReader = (
 ): WatchRegistryOptions["readChanges"] => {
   const changesSince = frequentStatement(
     "changes_since",
-    `SELECT version, summary, is_durable FROM ${schema}.changes_since(${placeholders("bytea", "int8", "uuid")})`
+    withParameters(
+      ["bytea", "bigint", "uuid"],
+      (list) => `SELECT version, summary, is_durable FROM ${schema}.changes_since(${list})`
+    )
   )
   return async (partition, since) => {
     const incarnation = incarnations.current

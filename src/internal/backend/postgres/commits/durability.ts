@@ -18,10 +18,10 @@ import type { Pool } from "../connections/pool.ts"
 import { incarnationEndedError } from "../errors.ts"
 import type { IncarnationTracker } from "../incarnation.ts"
 import type { Partition } from "../partitions.ts"
-import { array, placeholders } from "../sql/parameters.ts"
+import { array, withParameters } from "../sql/parameters.ts"
 
 /** The incarnation, the partitions and the version. */
-const PARAMETERS = placeholders("uuid", "bytea[]", "int8")
+const PARAMETERS = ["uuid", "bytea[]", "bigint"] as const
 
 interface Waiter {
   readonly incarnation: string
@@ -82,11 +82,15 @@ export class DurabilityWaits {
     const schema = this.#schema
     return this.#pool.use(async (connection) => {
       const [row] = await connection.execute([
-        { text: `CALL ${schema}.confirm(NULL::bigint,${PARAMETERS})`, values: [...target, String(version)] }
+        {
+          ...withParameters(PARAMETERS, (list) => `CALL ${schema}.confirm(NULL::bigint,${list})`),
+          values: [...target, String(version)]
+        }
       ])
       const confirmed = row![0] ?? null
       if (confirmed !== null) {
-        await connection.execute([{ text: `CALL ${schema}.publish(${PARAMETERS})`, values: [...target, confirmed] }])
+        const publish = withParameters(PARAMETERS, (list) => `CALL ${schema}.publish(${list})`)
+        await connection.execute([{ ...publish, values: [...target, confirmed] }])
       }
       if (incarnation !== this.#incarnations.current) throw incarnationEndedError()
     })

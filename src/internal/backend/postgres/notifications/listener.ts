@@ -93,7 +93,7 @@ END $$`
 export const pollSql = (lockId: string): string =>
   `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${CHANNEL_COUNT - 1n}), ${lockId}::text)`
 
-const notify = frequentStatement("notify", "SELECT pg_catalog.pg_notify($1, $2)")
+const notify = frequentStatement("notify", { text: "SELECT pg_catalog.pg_notify($1, $2)" })
 
 /** Returns a statement that notifies the partition's listeners. Without a suffix, it asks them to poll. */
 export const notifyStatement = (lockId: bigint, suffix = ""): Statement =>

@@ -1,7 +1,7 @@
 /**
- * Generates the SQL that writes the rows of a commit. It is part of the function `apply_commit` (`commitFunctions.ts`),
- * which commits a group of _requests_, each one transaction of the library. That function already holds the lock and
- * has checked them for conflicts, so only the writes of the accepted requests may be stored.
+ * Generates the SQL that writes the rows of a commit. It is part of the steps (`commitSteps.ts`) that commit a group of
+ * _requests_, each one transaction of the library. The earlier steps have taken the lock and have checked the requests
+ * for conflicts, so only the writes of the accepted requests may be stored.
  *
  * Most keys are rows of the table `data`, and are written with one statement for the whole group. Two kinds of
  * _special_ key are written one by one:
@@ -10,8 +10,8 @@
  * - A _hot_ key is rewritten so often that its dead row versions would slow down every lookup in `data`. Its value is
  *   stored in `hot_values` (`hotValues.ts`).
  *
- * `apply_commit` provides `statuses` (one for each request), `has_rejections`, `commit_version`, `oldest` (the oldest
- * version in the conflict log) and its arguments, which begin with `a_`. The rows of the queries have the columns `i`
+ * Those steps provide `statuses` (one for each request), `has_rejections`, `commit_version`, `oldest` (the oldest
+ * version in the conflict log) and the arguments, which begin with `a_`. The rows of the queries have the columns `i`
  * (the request's number), `k` (key), `v` (value), and `b` and `e` (begin and end of a range).
  *
  * 1. The order is: range clears, the last set or clear of each key, and the sum of each key's atomic adds.
@@ -23,7 +23,7 @@
  * 5. Every write to `data` measures how many dead versions its key has, so no key that should become hot is missed.
  */
 import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
-import { deleteHotValues, fromHotRow, HOT_INDEX_ENTRIES, writeHot } from "./hotValues.ts"
+import { deleteHotValues, HOT_INDEX_ENTRIES, writeHot } from "./hotValues.ts"
 import * as Literals from "./literals.ts"
 import { longKeysBetween } from "./readFunctions.ts"
 
@@ -58,16 +58,15 @@ BEGIN
 END $$`
 
 /** The variables of `applyWrites`. The first four are its results, for the commit's row in the conflict log. */
-export const writeVariables = (schema: string): string => `
-  written_keys bytea[];
-  cleared_begins bytea[];
-  cleared_ends bytea[];
-  tombstones bytea[];
-  new_hot_keys bytea[];
+export const WRITE_VARIABLES = `
+  written_keys pg_catalog.bytea[];
+  cleared_begins pg_catalog.bytea[];
+  cleared_ends pg_catalog.bytea[];
+  tombstones pg_catalog.bytea[];
+  deleted_keys pg_catalog.bytea[];
+  new_hot_keys pg_catalog.bytea[];
   write_number int;
-  hot_row tid;
-  current_key bytea;
-  data_index regclass := to_regclass(${Literals.text(`${schema}.data_pkey`)});
+  current_key pg_catalog.bytea;
   visited bigint;
   visited_before bigint;`
 
@@ -126,22 +125,19 @@ const clearRanges = (schema: string, applied: number): string => `
  */
 const writeSpecialKeys = (schema: string): string => {
   const write = (key: string, value: string, { isAdd }: { readonly isAdd: boolean }) => {
-    // A set of the same key may have moved the row of an add.
-    const row = isAdd ? "NULL" : "hot_row"
     const newValue = isAdd ? `${schema}.add_bytes(COALESCE(u.value, ''), ${value})` : value
     return `
       IF length(${key}) > ${MAX_INDEXED_KEY_BYTES} THEN PERFORM ${schema}.write_long_key(${key}, ${value}, ${isAdd});
       ELSE
-        ${writeHot(schema, key, row, newValue, "commit_version", "oldest")};
+        ${writeHot(schema, key, newValue, "commit_version", "oldest")};
         IF ${value} IS NULL THEN tombstones := array_append(tombstones, ${key}); END IF;
       END IF;
       ${key} := NULL;`
   }
   return `
-  FOR write_number, hot_row IN SELECT w.n::int, r.ctid FROM unnest(a_write_keys || a_add_keys) WITH ORDINALITY w (k, n)
-    LEFT JOIN LATERAL (SELECT h.ctid ${fromHotRow(schema, "w.k", "h.generation >= oldest")}) r ON true
-    WHERE r.ctid IS NOT NULL OR length(w.k) > ${MAX_INDEXED_KEY_BYTES}
-      OR (SELECT true FROM ${schema}.hot_keys h WHERE h.key = w.k) ORDER BY w.n
+  FOREACH write_number IN ARRAY ARRAY(SELECT w.n FROM (SELECT unnest(a_write_keys || a_add_keys) k,
+      generate_series(1, cardinality(a_write_keys || a_add_keys)) n) w
+    WHERE length(w.k) > ${MAX_INDEXED_KEY_BYTES} OR (SELECT true FROM ${schema}.hot_keys h WHERE h.key = w.k))
   LOOP
     IF write_number <= cardinality(a_write_keys) THEN
       ${write("a_write_keys[write_number]", "a_write_values[write_number]", { isAdd: false })}
@@ -162,7 +158,7 @@ const writeSpecialKeys = (schema: string): string => {
  * for an existing row visits.
  */
 const upsert = (schema: string, rows: string, newValue: string): string => {
-  const visitedEntries = "pg_stat_get_xact_tuples_returned(data_index)"
+  const visitedEntries = `pg_stat_get_xact_tuples_returned(${Literals.text(`${schema}.data_pkey`)}::regclass)`
   return `
     visited_before := ${visitedEntries};
     FOR current_key, visited IN INSERT INTO ${schema}.data AS d (key, value)
@@ -180,7 +176,10 @@ export const applyWrites = (schema: string, applied: number): string => `
   IF a_has_special_keys THEN ${writeSpecialKeys(schema)}
   END IF;
   IF array_position(a_write_values, NULL) IS NOT NULL THEN
-    DELETE FROM ${schema}.data d WHERE d.key = ANY (ARRAY(SELECT w.k FROM ${WRITES} w WHERE w.v IS NULL));
+    FOREACH write_number IN ARRAY array_positions(a_write_values, NULL) LOOP
+      deleted_keys := array_append(deleted_keys, a_write_keys[write_number]);
+    END LOOP;
+    DELETE FROM ${schema}.data d WHERE d.key = ANY (deleted_keys);
   END IF;
   IF a_write_keys IS NOT NULL THEN ${upsert(schema, WRITES, "excluded.value")}
   END IF;

@@ -37,9 +37,13 @@ export const IS_SET_READ_ONLY_SQL =
 
 const dataFile = (schema: string): string => `pg_relation_filepath(${Literals.text(`${schema}.data`)})`
 
-/** Builds the clauses that select the row `i` of `incarnation` if no restart or restore has followed it. */
-export const fromValidIncarnation = (schema: string): string => `FROM ${schema}.incarnation i, ${schema}.meta m
-    WHERE i.started_at = pg_postmaster_start_time() AND i.meta_xmin = m.xmin AND i.data_file = ${dataFile(schema)}`
+/**
+ * Builds the clauses that select the row `i` of `incarnation` if no restart or restore has followed it. A join with
+ * `meta` would build a hash table for one row.
+ */
+export const fromValidIncarnation = (schema: string): string => `FROM ${schema}.incarnation i
+    WHERE i.started_at = pg_postmaster_start_time() AND i.data_file = ${dataFile(schema)}
+      AND EXISTS (SELECT FROM ${schema}.meta m WHERE m.xmin = i.meta_xmin OFFSET 0)`
 
 /**
  * Builds the clauses that select the row `i` only if `verify_incarnation` would accept `id`. Reads and commits call that
@@ -96,7 +100,8 @@ END $$`
 const openFunction = (schema: string): string => {
   const sequence = `${schema}.version`
   const returnCurrent = `SELECT i.id INTO result ${fromValidIncarnation(schema)}
-    AND m.format = a_format AND i.id IS DISTINCT FROM a_ended AND (SELECT last_value FROM ${sequence}) >= a_highest;
+    AND EXISTS (SELECT FROM ${schema}.meta m WHERE m.xmin = i.meta_xmin AND m.format = a_format)
+    AND i.id IS DISTINCT FROM a_ended AND (SELECT last_value FROM ${sequence}) >= a_highest;
   IF FOUND THEN RETURN result; END IF;`
   return `
 CREATE FUNCTION ${schema}.open_incarnation(a_format int, a_store uuid, a_ended uuid, a_highest bigint)

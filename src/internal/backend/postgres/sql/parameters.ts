@@ -11,6 +11,19 @@ export type Parameter = Buffer | string | null
 /** An element of a `bytea[]`: bytes, their latin1 string, or `undefined` for NULL. */
 export type Bytea = Uint8Array | string | undefined
 
+/** The ids of PostgreSQL's own types, which are the same in every database. */
+const TYPE_OIDS = {
+  boolean: 16,
+  bytea: 17,
+  bigint: 20,
+  int: 23,
+  text: 25,
+  uuid: 2_950,
+  "bytea[]": 1_001,
+  "int[]": 1_007,
+  "bigint[]": 1_016
+}
+
 interface ElementTypes {
   readonly int: number
   readonly bigint: bigint | undefined
@@ -32,7 +45,11 @@ const LENGTH_OFFSET = 12
 
 const headerOf = (typeOid: number) => Uint8Array.from([1, 0, typeOid, 0, 1].flatMap((field) => [0, 0, 0, field]))
 
-const ARRAY_HEADERS = { bytea: headerOf(17), bigint: headerOf(20), int: headerOf(23) }
+const ARRAY_HEADERS = {
+  bytea: headerOf(TYPE_OIDS.bytea),
+  bigint: headerOf(TYPE_OIDS.bigint),
+  int: headerOf(TYPE_OIDS.int)
+}
 
 const byteLength = (element: Elements[number]): number => {
   if (typeof element === "number") return 4
@@ -85,15 +102,25 @@ export const declarations = (signature: ArraySignature): string =>
 export const names = (signature: ArraySignature, prefix = "a_"): string =>
   Object.keys(signature).map((name) => prefix + name).join(", ")
 
-const CATALOG_NAMES = { int: "int4", bigint: "int8", bytea: "bytea" }
+/** One of PostgreSQL's own types, or the qualified name of one of the store's. */
+export type ParameterType = keyof typeof TYPE_OIDS | { readonly name: string }
 
-/** Returns the types of the parameters, for `placeholders`. */
-export const types = (signature: ArraySignature): ReadonlyArray<string> =>
-  Object.values(signature).map((type) => `${CATALOG_NAMES[type]}[]`)
+/** Returns the types of the parameters, for `withParameters`. */
+export const types = (signature: ArraySignature): ReadonlyArray<ParameterType> =>
+  Object.values(signature).map((type) => `${type}[]` as const)
+
+/** The text of a statement, and the id of each parameter's type. 0 leaves the type to the text. */
+export interface TypedText {
+  readonly text: string
+  readonly types?: ReadonlyArray<number>
+}
 
 /**
- * Returns `$1::type,$2::type,...`. A type without a schema is one of `pg_catalog`. For a parameter without a type,
- * PostgreSQL would prefer another role's overload that takes `text`.
+ * Builds a statement around the list `$1,$2,...`. For a parameter without a type, PostgreSQL would prefer another
+ * role's overload that takes `text`. The types are sent beside the text where possible, because PostgreSQL copies each
+ * cast of a `CALL` three times whenever it runs that statement.
  */
-export const placeholders = (...types: ReadonlyArray<string>): string =>
-  types.map((type, i) => `$${i + 1}::${type.includes(".") ? "" : "pg_catalog."}${type}`).join()
+export const withParameters = (types: ReadonlyArray<ParameterType>, toText: (list: string) => string): TypedText => ({
+  text: toText(types.map((type, i) => typeof type === "string" ? `$${i + 1}` : `$${i + 1}::${type.name}`).join()),
+  types: types.map((type) => typeof type === "string" ? TYPE_OIDS[type] : 0)
+})

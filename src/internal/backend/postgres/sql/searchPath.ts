@@ -4,7 +4,7 @@
  * define `cardinality(bytea[])`, which a commit would call with the application's privileges.
  *
  * 1. Every function has the clause `SET search_path`, which `pinFunction` adds.
- * 2. A procedure with that clause cannot COMMIT. It qualifies its names, or runs `PIN_PATH` in its transaction.
+ * 2. A procedure with that clause cannot COMMIT. It qualifies its names, or pins the path in its transaction.
  * 3. Views, defaults, checks and the conditions of triggers resolve their names once, in the creation script, which
  *    pins the path.
  * 4. On the backend's connections, `PIN_PATH_QUERY` precedes every query that has unqualified names (`connection.ts`).
@@ -15,7 +15,7 @@
  */
 
 /** Unless `pg_temp` is listed, PostgreSQL searches it first for tables and types. */
-const SAFE_PATH = "pg_catalog, pg_temp"
+export const SAFE_PATH = "pg_catalog, pg_temp"
 
 /** Pins the path until the current transaction ends. */
 export const PIN_PATH = `SET LOCAL search_path = ${SAFE_PATH}`
