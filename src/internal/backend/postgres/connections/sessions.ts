@@ -16,13 +16,10 @@
  * 3. Such a session counts against `maxConnections` until the server shows that it is no longer running a query.
  * 4. Any other session that did not confirm the close of its connection is terminated.
  */
-import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import type { DriverLog } from "../../shared/driverLog.ts"
 import { isConnectionLost } from "../errors.ts"
+import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../sql/readFunctions.ts"
 import type { Connection, Statement } from "./connection.ts"
-
-/** Time in milliseconds after which the server ends a session whose client has left a transaction open. */
-export const IDLE_TRANSACTION_LIMIT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
 
 /** The limits that would end a slow commit. The driver has its own, which leave the commit running. */
 const TIMEOUT_SETTINGS = ["statement_timeout", "lock_timeout", "transaction_timeout"]

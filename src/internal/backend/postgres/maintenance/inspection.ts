@@ -10,9 +10,9 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { DriverLog } from "../../shared/driverLog.ts"
 import type { ConnectionPool } from "../connections/pool.ts"
-import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../connections/sessions.ts"
 import { toServerError, tryRead } from "../errors.ts"
 import { array } from "../sql/parameters.ts"
+import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../sql/readFunctions.ts"
 import { ROW_BYTES, rowsSql } from "../sql/viewBuilders.ts"
 
 /** A range with fewer rows is measured exactly. For a larger one, `SAMPLE_PAGES` random pages of the table are read. */

@@ -28,7 +28,8 @@ import type { DriverLog } from "../../shared/driverLog.ts"
 import { type Connection, frequentStatement, type Statement } from "../connections/connection.ts"
 import { ConnectionLost } from "../errors.ts"
 import { type Partition, partitionLockId } from "../partitions.ts"
-import { hmac, hmacSql } from "./hmac.ts"
+import { CHANNEL_COUNT, CHANNEL_PREFIX } from "../sql/notifyFunctions.ts"
+import { hmac } from "./hmac.ts"
 import type { Execute, WatchRegistry } from "./watches.ts"
 import type { SummaryCodec } from "./writeSummary.ts"
 
@@ -42,21 +43,10 @@ const LOST_MILLIS = 1_500
 /** A check must not wait for a lock: a waiting session delivers no notifications, and outlives its connection. */
 const LIMIT_LOCK_WAIT: Statement = { text: "SELECT WHERE set_config('lock_timeout', '100', true) IS NULL", values: [] }
 
-/**
- * Number of notification channels. Partitions share channels, so a process also receives notifications for partitions
- * that it does not watch. The number is a power of two.
- */
-const CHANNEL_COUNT = 64n
-
-const CHANNEL_PREFIX = "effect_dgen_"
-
 const PROBE_CHANNEL = `${CHANNEL_PREFIX}probe`
 
 /** Returns the notification channel of the partition with the given lock id. */
 export const channelName = (lockId: bigint): string => `${CHANNEL_PREFIX}${BigInt.asUintN(64, lockId) % CHANNEL_COUNT}`
-
-/** Maximum length of a summary in a payload. A payload must be under 8,000 bytes, and its other parts take up to 126. */
-const MAX_SUMMARY_LENGTH = 7_850
 
 /** `<lock id> <previous version> <version> <summary> <signature>`. The first group is the signed part. */
 const COMMIT_PAYLOAD = /^(\S+ (\d+) (\d+) (\S+)) ([0-9a-f]{64})$/
@@ -66,32 +56,6 @@ const ANNOUNCEMENT_PAYLOAD = /^\S+ subscribers (\S+)$/
 
 /** Minimum time between two announcements for a partition. Each is valid for twice as long. */
 const ANNOUNCE_INTERVAL_MILLIS = 5_000
-
-/**
- * Defines `notify_commit`, which sends a commit's notification for each partition. `s` is the schema, and `a_locks` has
- * the partitions' lock ids. It returns true, because an assignment costs PostgreSQL less than a `PERFORM`.
- */
-export const notifyCommitFunction = (s: string): string => `
-CREATE FUNCTION ${s}.notify_commit(a_locks bigint[], a_previous_versions bigint[], a_version bigint, a_summary text)
-RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-  store_id uuid;
-  body text;
-  is_sent boolean;
-BEGIN
-  SELECT m.store INTO store_id FROM ${s}.meta m;
-  FOR n IN 1..cardinality(a_locks) LOOP
-    body := concat_ws(' ', a_locks[n], a_previous_versions[n], a_version,
-      CASE WHEN octet_length(a_summary) <= ${MAX_SUMMARY_LENGTH} THEN a_summary END);
-    is_sent := pg_notify(concat('${CHANNEL_PREFIX}', a_locks[n] & ${CHANNEL_COUNT - 1n}),
-      concat_ws(' ', body, encode(${hmacSql(s, "store_id::text", "notification", "body")}, 'hex'))) IS NOT NULL;
-  END LOOP;
-  RETURN is_sent;
-END $$`
-
-/** Builds an expression that asks the listeners of a partition to poll. */
-export const pollSql = (lockId: string): string =>
-  `pg_notify('${CHANNEL_PREFIX}' || (${lockId} & ${CHANNEL_COUNT - 1n}), ${lockId}::text)`
 
 const notify = frequentStatement("notify", { text: "SELECT pg_catalog.pg_notify($1, $2)" })
 

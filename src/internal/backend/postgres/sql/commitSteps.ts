@@ -26,9 +26,9 @@
  * 5. The types of the variables are qualified, because a procedure resolves them under the session's `search_path`.
  */
 import { REMOVED_CODE } from "../errors.ts"
-import { isMissingDirectory, PROVES_DIRECTORY } from "../maintenance/removedPartitions.ts"
 import { checkConflicts, validateBeforeWait, validateUnderLock } from "./commitConflicts.ts"
 import { applyWrites, WRITE_VARIABLES } from "./commitWrites.ts"
+import { isMissingDirectory, PROVES_DIRECTORY } from "./directoryChecks.ts"
 import { IS_DURABLE_WHEN_VISIBLE } from "./durabilityFunctions.ts"
 import { fromWritableIncarnation } from "./incarnationFunctions.ts"
 import * as Literals from "./literals.ts"

@@ -13,8 +13,8 @@
  * 4. PostgreSQL reports a cancelled wait for a standby only to the client. With synchronous standbys, `is_durable` is
  *    therefore set only by `publish`, which a client calls after a wait that was not cancelled.
  */
-import { notifyCommitFunction } from "../notifications/listener.ts"
 import * as Literals from "./literals.ts"
+import { notifyCommitFunction } from "./notifyFunctions.ts"
 import { PLANNER_SETTINGS } from "./readFunctions.ts"
 import { PIN_PATH, settingIs } from "./searchPath.ts"
 

@@ -31,12 +31,12 @@
  *    only inserts a final row, whose run PostgreSQL queues behind those constraints. That run commits and deletes all
  *    rows.
  */
-import { isRemovedFunction } from "../maintenance/removedPartitions.ts"
-import { pollSql } from "../notifications/listener.ts"
+import { isRemovedFunction } from "../sql/directoryChecks.ts"
 import { IS_DURABLE_WHEN_VISIBLE } from "../sql/durabilityFunctions.ts"
 import { fromHotRow } from "../sql/hotValues.ts"
 import * as Literals from "../sql/literals.ts"
 import { coarseRange, collectWrites, writtenKeys } from "../sql/mutationFunctions.ts"
+import { pollSql } from "../sql/notifyFunctions.ts"
 import { isPendingIn, PLANNER_SETTINGS } from "../sql/readFunctions.ts"
 import { enableTriggerSql } from "./clientSql.ts"
 import { finalizedSetting, pendingKeys, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
