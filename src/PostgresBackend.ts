@@ -24,15 +24,15 @@ import type * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import { type BackendError, isBackendError } from "./BackendError.ts"
 import { importPg } from "./internal/backend/postgres/connections/pgModule.ts"
-import { make } from "./internal/backend/postgres/layer.ts"
-import * as Vacuum from "./internal/backend/postgres/maintenance/vacuum.ts"
 import {
   DEFAULT_SCHEMA,
   type PostgresSettings,
   toSettings,
   validateSchemaName
-} from "./internal/backend/postgres/settings.ts"
-import { ownerScript } from "./internal/backend/postgres/sql/schema.ts"
+} from "./internal/backend/postgres/connections/settings.ts"
+import { make } from "./internal/backend/postgres/driver/layer.ts"
+import * as Vacuum from "./internal/backend/postgres/maintenance/vacuum.ts"
+import { ownerScript } from "./internal/backend/postgres/opening/schema.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatArgument } from "./internal/base/diagnostics/formatValue.ts"
 import { withCleanContext } from "./internal/base/platform/asyncContext.ts"

@@ -8,7 +8,7 @@ import {
   speculationArguments,
   takeGroup
 } from "../../../src/internal/backend/postgres/commits/commitGroup.ts"
-import { toReadWriteSet, toVersionstamp } from "../../../src/internal/backend/postgres/commits/writeSet.ts"
+import { toReadWriteSet, toVersionstamp } from "../../../src/internal/backend/postgres/common/writeSet.ts"
 import { singleKeyRange } from "../../../src/internal/base/encoding/singleKey.ts"
 import { between, bytes, clear, point, put, text } from "../../support/driver.ts"
 import { add, append, applyAll, clearRange, randomOperations } from "../../support/mapStore.ts"

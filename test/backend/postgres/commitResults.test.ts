@@ -3,11 +3,11 @@ import { assert, describe, it } from "@effect/vitest"
 import type { BackendError } from "effect-dgen"
 import { DurabilityWaits } from "../../../src/internal/backend/postgres/commits/durability.ts"
 import { GroupCommitter } from "../../../src/internal/backend/postgres/commits/groupCommit.ts"
-import { toReadWriteSet } from "../../../src/internal/backend/postgres/commits/writeSet.ts"
+import { toReadWriteSet } from "../../../src/internal/backend/postgres/common/writeSet.ts"
 import type { Pool } from "../../../src/internal/backend/postgres/connections/pool.ts"
-import { IncarnationTracker } from "../../../src/internal/backend/postgres/incarnation.ts"
 import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
 import { Status } from "../../../src/internal/backend/postgres/sql/commitSteps.ts"
+import { IncarnationTracker } from "../../../src/internal/backend/postgres/timeline/incarnation.ts"
 import { point, put } from "../../support/driver.ts"
 
 /** Adds the result rows of a call, or throws its error. */

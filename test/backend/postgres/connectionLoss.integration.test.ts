@@ -3,7 +3,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
-import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
+import { partitionLockId } from "../../../src/internal/backend/postgres/common/partitions.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { inOwnRuntime } from "../../support/ownRuntime.ts"
 import { scopedProxy } from "./proxy.ts"

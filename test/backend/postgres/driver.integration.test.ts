@@ -4,8 +4,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
+import { partitionLockId } from "../../../src/internal/backend/postgres/common/partitions.ts"
 import { channelName } from "../../../src/internal/backend/postgres/notifications/listener.ts"
-import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import {
   between,
   bytes,

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { createHmac } from "node:crypto"
-import { hmac, hmacSql } from "../../../src/internal/backend/postgres/notifications/hmac.ts"
+import { hmac, hmacSql } from "../../../src/internal/backend/postgres/common/hmac.ts"
 import { backends, freshSchema, run } from "./support.ts"
 
 type Input = readonly [key: Buffer, message: Buffer]

@@ -5,7 +5,7 @@ import {
   isTooManyConnections,
   isWrongPassword,
   toBackendError
-} from "../../../src/internal/backend/postgres/errors.ts"
+} from "../../../src/internal/backend/postgres/common/errors.ts"
 
 /** `refusal` is a SQLSTATE, a space and a message. */
 const toCause = (refusal: string) =>

@@ -3,7 +3,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { Backend, Tenant, Transaction } from "effect-dgen"
-import { IdleMap } from "../../../src/internal/backend/postgres/idleMap.ts"
+import { IdleMap } from "../../../src/internal/backend/postgres/common/idleMap.ts"
 import { put, write as writeRaw } from "../../support/driver.ts"
 import { until } from "../../support/until.ts"
 import { Hosted, hostLayer, readCounts } from "../../system/simulation/rewind.ts"

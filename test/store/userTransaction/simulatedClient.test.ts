@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Latch, Layer, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { internalsByBackend } from "../../../src/internal/backend/postgres/userTransaction/internals.ts"
+import { internalsByBackend } from "../../../src/internal/backend/postgres/driver/internals.ts"
 import type { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
 import { toHex } from "../../../src/internal/base/encoding/bytes.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"

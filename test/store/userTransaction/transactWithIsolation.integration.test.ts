@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Random, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { MAX_BACKLOG } from "../../../src/internal/backend/postgres/userTransaction/pendingCommits.ts"
+import { MAX_BACKLOG } from "../../../src/internal/backend/postgres/commits/pendingCommits.ts"
 import { freshSchema, holdPartitionLock, run as runAsAdmin, server, untilRows } from "../../backend/postgres/support.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { seed } from "../../support/seed.ts"

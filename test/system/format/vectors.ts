@@ -1,9 +1,9 @@
 /** What processes must agree on besides the scenarios' rows: hashes, names, and the rare variants of stored values. */
 import { BigDecimal, Chunk, DateTime, Duration, Exit, HashMap, HashSet, Option, Redacted, Result, Schema } from "effect"
 import { Tuple } from "effect-dgen"
+import { partitionLockId } from "../../../src/internal/backend/postgres/common/partitions.ts"
 import { notifyStatement } from "../../../src/internal/backend/postgres/notifications/listener.ts"
 import { hashKey } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
-import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import { toCanonicalString } from "../../../src/internal/base/encoding/canonical.ts"
 import { getCodec, packValue } from "../../../src/internal/base/encoding/codec.ts"
 import { canonicalPayload, IdentitySource } from "../../../src/internal/base/encoding/identity.ts"

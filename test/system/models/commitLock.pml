@@ -143,7 +143,7 @@ end:
       fi
       finish()
     }
-  /* A statement fails: `backend/postgres/errors.ts` (mayHaveCommitted). */
+  /* A statement fails: `backend/postgres/common/errors.ts` (mayHaveCommitted). */
   :: atomic { c.stage == APPLY && MAY_FAIL -> faults++; fail(ROLLED_BACK) }
 #ifdef WITHOUT_UNKNOWN_CODE
   :: atomic { c.stage == FORCE_FLUSH && MAY_FAIL -> faults++; fail(ROLLED_BACK) }
@@ -160,14 +160,14 @@ proctype client(byte slot) {
   byte seen
   bool isWriting, isInDoubt
 attempt:
-  /* `backend/postgres/sql/readFunctions.ts` (readFunction, unconfirmed_reads), `backend/postgres/transaction.ts` (commit) */
+  /* `backend/postgres/sql/readFunctions.ts` (readFunction, unconfirmed_reads), `backend/postgres/driver/transaction.ts` (commit) */
   atomic {
     seen = visible & READS(slot); isWriting = slot != READER && !(seen & writtenBy[slot])
     if
     :: isWriting -> send(slot, COMMIT, slot)
     :: isWriting && !calls[LOST].stage && MAY_FAIL -> faults++; send(LOST, COMMIT, slot); fail(UNKNOWN)
 #ifndef WITHOUT_READ_CONFIRM
-    :: slot == READER && seen & ~flagged -> send(slot, CONFIRM, READER) /* `backend/postgres/transaction.ts` (#confirmReads) */
+    :: slot == READER && seen & ~flagged -> send(slot, CONFIRM, READER) /* `backend/postgres/driver/transaction.ts` (#confirmReads) */
 #endif
 #ifndef WITHOUT_MARKER_CONFIRM
     :: slot != READER && !isWriting && seen & ~flagged -> send(slot, CONFIRM, READER) /* `store/transaction/retries/attemptOutcome.ts` (recoverOrRun) */

@@ -21,7 +21,7 @@ const SCOPE = [
   "tools/{admin/audit,admin/display,admin/jobs,admin/operation,admin/servers,admin/shared,admin/tenants,admin/workflows,dashboard/api}",
   "workflows"
 ].map((folder) => `${folder}/**/*.ts`).concat(
-  "backend/{sqlite/store,sqlite/database,foundationdb/transaction}.ts",
+  "backend/{postgres/common/writeSet,postgres/driver/internals,sqlite/store,sqlite/database,foundationdb/transaction}.ts",
   "store/monitoring/{activityRows,auditRows}.ts",
   "tools/dashboard/*.ts"
 )

@@ -22,7 +22,7 @@ export const NEXT_RELEASE: ReadonlyArray<Patch> = [
     "has_rejections boolean; ${WRITE_VARIABLES}\nBEGIN",
     ` PERFORM nextval('${CALLS}');`
   ),
-  insertAfter("backend/postgres/sql/schema.ts", "export const ROUTINES_REVISION = ", "1 + "),
+  insertAfter("backend/postgres/opening/schema.ts", "export const ROUTINES_REVISION = ", "1 + "),
 
   // New fields.
   {

@@ -6,7 +6,12 @@
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import { type BackendError, InvalidArgument } from "../../../BackendError.ts"
-import { invalidArgumentError, isMissingObject, toBackendError, toServerError } from "../../backend/postgres/errors.ts"
+import {
+  invalidArgumentError,
+  isMissingObject,
+  toBackendError,
+  toServerError
+} from "../../backend/postgres/common/errors.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { rejection } from "../transaction/failures.ts"

@@ -14,11 +14,11 @@
  * 3. A waiter must hold no connection, because the query needs one.
  */
 import { runClean } from "../../../base/platform/asyncContext.ts"
+import { incarnationEndedError } from "../common/errors.ts"
+import type { Partition } from "../common/partitions.ts"
 import type { Pool } from "../connections/pool.ts"
-import { incarnationEndedError } from "../errors.ts"
-import type { IncarnationTracker } from "../incarnation.ts"
-import type { Partition } from "../partitions.ts"
 import { array, withParameters } from "../sql/parameters.ts"
+import type { IncarnationTracker } from "../timeline/incarnation.ts"
 
 /** The incarnation, the partitions and the version. */
 const PARAMETERS = ["uuid", "bytea[]", "bigint"] as const

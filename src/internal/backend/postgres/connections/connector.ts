@@ -22,11 +22,11 @@ import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { runClean, runForkClean } from "../../../base/platform/asyncContext.ts"
 import type { DriverLog } from "../../shared/driverLog.ts"
 import { closedError } from "../../shared/errors.ts"
-import { ConnectionLost, isWrongPassword, rejectOption, toBackendError, unavailable } from "../errors.ts"
-import { revealSecret } from "../settings.ts"
+import { ConnectionLost, isWrongPassword, rejectOption, toBackendError, unavailable } from "../common/errors.ts"
 import { Connection } from "./connection.ts"
 import { makeClient, type PgModule } from "./pgModule.ts"
 import { setUpSession } from "./sessions.ts"
+import { revealSecret } from "./settings.ts"
 import type { Address, PasswordEffect, Target } from "./target.ts"
 
 /** Time in milliseconds after which the next host is tried as well. */

@@ -17,7 +17,7 @@
  * 4. Any other session that did not confirm the close of its connection is terminated.
  */
 import type { DriverLog } from "../../shared/driverLog.ts"
-import { isConnectionLost } from "../errors.ts"
+import { isConnectionLost } from "../common/errors.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../sql/readFunctions.ts"
 import type { Connection, Statement } from "./connection.ts"
 

@@ -12,7 +12,7 @@ import type * as Effect from "effect/Effect"
 import { userInfo } from "node:os"
 import { mayContainCredentials } from "../../../base/diagnostics/credentials.ts"
 import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
-import { rejectOption } from "../errors.ts"
+import { rejectOption } from "../common/errors.ts"
 import { resolveTls, TLS_PARAMETERS, type TlsSettings } from "./tls.ts"
 import { type ConnectionParameters, MAX_PORT, parseConnectionUrl, URL_ADVICE } from "./url.ts"
 

@@ -6,7 +6,7 @@
 import { readFileSync } from "node:fs"
 import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls"
 import { isBytes } from "../../../base/platform/realms.ts"
-import { rejectOption } from "../errors.ts"
+import { rejectOption } from "../common/errors.ts"
 import type { ConnectionParameters } from "./url.ts"
 
 export interface TlsSettings {

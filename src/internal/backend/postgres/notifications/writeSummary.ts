@@ -9,8 +9,8 @@
 import { type Cipheriv, createCipheriv, createSecretKey, type KeyObject, randomBytes } from "node:crypto"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { hashString } from "../../../base/encoding/hashString.ts"
-import type { ReadWriteSet } from "../commits/writeSet.ts"
-import { hmac } from "./hmac.ts"
+import { hmac } from "../common/hmac.ts"
+import type { ReadWriteSet } from "../common/writeSet.ts"
 
 export interface WriteSummary {
   readonly keyHashes: ReadonlyArray<number>

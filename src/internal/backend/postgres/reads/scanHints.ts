@@ -18,7 +18,7 @@
  */
 import type { KeyRange } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { isWithinPartition, type Partition, partitionOf } from "../partitions.ts"
+import { isWithinPartition, type Partition, partitionOf } from "../common/partitions.ts"
 
 /** Maximum number of hints. The least recently used hint is evicted. */
 const MAX_HINTS = 1_000

@@ -25,7 +25,7 @@
  *    that no row reaches, and that set-up is most of the cost of a small commit.
  * 5. The types of the variables are qualified, because a procedure resolves them under the session's `search_path`.
  */
-import { REMOVED_CODE } from "../errors.ts"
+import { REMOVED_CODE } from "../common/errors.ts"
 import { checkConflicts, validateBeforeWait, validateUnderLock } from "./commitConflicts.ts"
 import { applyWrites, WRITE_VARIABLES } from "./commitWrites.ts"
 import { isMissingDirectory, PROVES_DIRECTORY } from "./directoryChecks.ts"

@@ -22,7 +22,7 @@
  *    `a_has_special_keys` is true if the group or one of its partitions (normally tenants) may have a special key.
  * 5. Every write to `data` measures how many dead versions its key has, so no key that should become hot is missed.
  */
-import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
+import { MAX_INDEXED_KEY_BYTES } from "../common/partitions.ts"
 import { deleteHotValues, HOT_INDEX_ENTRIES, writeHot } from "./hotValues.ts"
 import * as Literals from "./literals.ts"
 import { longKeysBetween } from "./readFunctions.ts"

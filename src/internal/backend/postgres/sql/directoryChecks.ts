@@ -7,7 +7,7 @@
  *    itself, which clears a range. `PROVES_DIRECTORY` relies on that.
  */
 import { PREFIX_BYTES, USED_PREFIXES } from "../../shared/directory.ts"
-import { REMOVED_CODE } from "../errors.ts"
+import { REMOVED_CODE } from "../common/errors.ts"
 import { bytesSql } from "./decodeFunctions.ts"
 
 /** Builds the key that the table `data` has for as long as a directory exists. */

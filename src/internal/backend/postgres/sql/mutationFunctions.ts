@@ -7,7 +7,7 @@
  * range. `stamp` is the offset of a _versionstamp_: bytes of the key or value that the commit replaces with its
  * version. In the SQL, `w` is one mutation, `n` its position, and the prefix `a_` marks an argument.
  */
-import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
+import { MAX_INDEXED_KEY_BYTES } from "../common/partitions.ts"
 import { MERGE_SIGNATURE, REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "./commitSignatures.ts"
 import { names } from "./parameters.ts"
 

@@ -2,7 +2,7 @@
  * The SQL that tells other processes of a commit. The commit sends its notification from inside PostgreSQL, which saves
  * a round trip. `notifications/listener.ts` receives it, and describes the payloads.
  */
-import { hmacSql } from "../notifications/hmac.ts"
+import { hmacSql } from "../common/hmac.ts"
 
 /**
  * Number of notification channels. Partitions share channels, so a process also receives notifications for partitions

@@ -30,7 +30,7 @@
  * 7. A function returns a `Refusal` instead of raising it, because each database client wraps errors differently.
  */
 import { createHash } from "node:crypto"
-import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
+import { MAX_INDEXED_KEY_BYTES } from "../common/partitions.ts"
 import { entries } from "../sql/hotValues.ts"
 import { fromValidIncarnation } from "../sql/incarnationFunctions.ts"
 import { coarseRange, collectWrites, writtenKeys, writtenRange } from "../sql/mutationFunctions.ts"

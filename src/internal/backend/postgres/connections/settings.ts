@@ -2,10 +2,11 @@
 import * as Effect from "effect/Effect"
 import * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
-import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
-import { boolean, integer, optional, parse, positiveDuration } from "../../base/options/options.ts"
-import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/redaction/unreadableSecret.ts"
-import { findOptionsProblem, timeoutRule } from "../shared/options.ts"
+import { mayContainCredentials } from "../../../base/diagnostics/credentials.ts"
+import { boolean, integer, optional, parse, positiveDuration } from "../../../base/options/options.ts"
+import { isUnreadableSecret, UNREADABLE_SECRET } from "../../../base/redaction/unreadableSecret.ts"
+import { findOptionsProblem, timeoutRule } from "../../shared/options.ts"
+import { rejectOption } from "../common/errors.ts"
 import {
   environmentParameter,
   misplacedUrlMessage,
@@ -15,9 +16,8 @@ import {
   type Target,
   type TargetSource,
   urlParameters
-} from "./connections/target.ts"
-import type { ConnectionParameters } from "./connections/url.ts"
-import { rejectOption } from "./errors.ts"
+} from "./target.ts"
+import type { ConnectionParameters } from "./url.ts"
 
 export interface PostgresSettings<R = never> {
   readonly connection: Target<R>

@@ -10,13 +10,13 @@
  * 2. A process that only runs caller-managed transactions never reads or commits by itself. `limitBacklog` keeps its
  *    pending commits few enough for one commit to apply. At most one such check per partition is in flight.
  */
-import type { GroupCommitter } from "../commits/groupCommit.ts"
+import { conflictError } from "../common/errors.ts"
+import type { Partition } from "../common/partitions.ts"
 import type { Pool } from "../connections/pool.ts"
-import { conflictError } from "../errors.ts"
-import type { IncarnationTracker } from "../incarnation.ts"
-import type { Partition } from "../partitions.ts"
 import { bytea } from "../sql/parameters.ts"
 import { isPendingIn } from "../sql/readFunctions.ts"
+import type { IncarnationTracker } from "../timeline/incarnation.ts"
+import type { GroupCommitter } from "./groupCommit.ts"
 
 /** `limitBacklog` applies the pending commits of a partition that has more than this many. */
 export const MAX_BACKLOG = 100

@@ -18,12 +18,12 @@
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { constVoid } from "effect/Function"
-import type { ClockCheck } from "../../../Backend.ts"
-import type { BackendError } from "../../../BackendError.ts"
-import { systemClock } from "../../base/platform/effectInternals.ts"
-import type { DriverLog } from "../shared/driverLog.ts"
-import type { Pool } from "./connections/pool.ts"
-import { toBackendError } from "./errors.ts"
+import type { ClockCheck } from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { systemClock } from "../../../base/platform/effectInternals.ts"
+import type { DriverLog } from "../../shared/driverLog.ts"
+import { toBackendError } from "../common/errors.ts"
+import type { Pool } from "../connections/pool.ts"
 
 const WARNING_MILLIS = 5_000
 const MIN_JUMP_MILLIS = 1_000

@@ -23,16 +23,16 @@
  *    `checkFormat` in each snapshot.
  */
 import { randomUUID } from "node:crypto"
-import type { BackendError } from "../../../BackendError.ts"
-import { backendError } from "../shared/errors.ts"
-import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
-import { StoreTimeline } from "../shared/timeline.ts"
-import type { Connection, Row, Statement } from "./connections/connection.ts"
-import { isMissingObject, unavailable } from "./errors.ts"
-import { VersionCache } from "./reads/versionCache.ts"
-import type { PostgresSettings } from "./settings.ts"
-import { IS_SET_READ_ONLY_SQL } from "./sql/incarnationFunctions.ts"
-import * as Literals from "./sql/literals.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { backendError } from "../../shared/errors.ts"
+import { FORMAT_VERSION, formatMismatch } from "../../shared/format.ts"
+import { StoreTimeline } from "../../shared/timeline.ts"
+import { isMissingObject, unavailable } from "../common/errors.ts"
+import type { Connection, Row, Statement } from "../connections/connection.ts"
+import type { PostgresSettings } from "../connections/settings.ts"
+import { IS_SET_READ_ONLY_SQL } from "../sql/incarnationFunctions.ts"
+import * as Literals from "../sql/literals.ts"
+import { VersionCache } from "./versionCache.ts"
 
 const foreignDatabase = (problem: string): BackendError =>
   backendError(

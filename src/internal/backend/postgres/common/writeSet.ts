@@ -16,8 +16,8 @@ import { addBytes } from "../../../base/encoding/counters.ts"
 import { writeUint16, writeUint32 } from "../../../base/encoding/fixedWidth.ts"
 import { SingleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { VERSIONSTAMP_BYTES, type VersionstampedKey, versionstampedKeyRange } from "../../shared/values.ts"
-import { invalidArgumentError, multipleDirectoriesError } from "../errors.ts"
-import { type Partition, partitionOf, partitionOfRange } from "../partitions.ts"
+import { invalidArgumentError, multipleDirectoriesError } from "./errors.ts"
+import { type Partition, partitionOf, partitionOfRange } from "./partitions.ts"
 
 type PointMutation = Exclude<Mutation, { readonly op: "clearRange" | "versionstampedKey" }>
 

@@ -17,19 +17,19 @@
  *    replaced in one transaction, under the creation lock, and never by an older revision.
  */
 import { FORMAT_VERSION } from "../../shared/format.ts"
-import { hmacFunction } from "../notifications/hmac.ts"
+import { hmacFunction } from "../common/hmac.ts"
+import { commitStatements } from "../sql/commitFunctions.ts"
+import { durabilityStatements } from "../sql/durabilityFunctions.ts"
+import { hotValueStatements } from "../sql/hotValues.ts"
+import { incarnationStatements } from "../sql/incarnationFunctions.ts"
+import * as Literals from "../sql/literals.ts"
+import { mutationStatements } from "../sql/mutationFunctions.ts"
+import { readStatements } from "../sql/readFunctions.ts"
+import { PIN_PATH, pinFunction } from "../sql/searchPath.ts"
+import { tableComments, VIEW_NAMES, viewStatements } from "../sql/views.ts"
 import { pendingStatements } from "../userTransaction/pendingFunctions.ts"
 import { stagedCommitStatements } from "../userTransaction/stagedCommit.ts"
 import { stagedWritesStatements } from "../userTransaction/stagedWrites.ts"
-import { commitStatements } from "./commitFunctions.ts"
-import { durabilityStatements } from "./durabilityFunctions.ts"
-import { hotValueStatements } from "./hotValues.ts"
-import { incarnationStatements } from "./incarnationFunctions.ts"
-import * as Literals from "./literals.ts"
-import { mutationStatements } from "./mutationFunctions.ts"
-import { readStatements } from "./readFunctions.ts"
-import { PIN_PATH, pinFunction } from "./searchPath.ts"
-import { tableComments, VIEW_NAMES, viewStatements } from "./views.ts"
 
 /**
  * Raise this when a released routine's body or a released view changes. The set of routines, their signatures and their

@@ -5,13 +5,13 @@
  *
  * 1. Every key belongs to exactly one partition. A read conflict range or a cleared range must not span partitions.
  */
-import type { KeyRange } from "../../../Backend.ts"
-import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
-import { SingleKeyRange } from "../../base/encoding/singleKey.ts"
-import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import type { KeyRange } from "../../../../Backend.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { SingleKeyRange } from "../../../base/encoding/singleKey.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { invalidArgumentError } from "./errors.ts"
-import { hmac } from "./notifications/hmac.ts"
+import { hmac } from "./hmac.ts"
 
 /** The key prefix of a partition, as a latin1 string. */
 export type Partition = string

@@ -7,8 +7,8 @@
  *    partition that this backend layer has acknowledged. All entries are dropped when the incarnation changes.
  */
 import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
-import { IdleMap } from "../idleMap.ts"
-import type { Partition } from "../partitions.ts"
+import { IdleMap } from "../common/idleMap.ts"
+import type { Partition } from "../common/partitions.ts"
 
 /**
  * Time to live of a cached version, in milliseconds. A commit that uses the version is checked against all later

@@ -12,10 +12,10 @@
  * 3. PostgreSQL translates the text and the severity of its errors under `lc_messages`, so neither decides a reason.
  */
 import * as Effect from "effect/Effect"
-import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
-import * as BackendError from "../../../BackendError.ts"
-import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { backendError, type ReasonTag, removedError } from "../shared/errors.ts"
+import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
+import * as BackendError from "../../../../BackendError.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { backendError, type ReasonTag, removedError } from "../../shared/errors.ts"
 
 /** The kind of operation that failed. */
 export type PostgresOperation = "connect" | "read" | "commit"

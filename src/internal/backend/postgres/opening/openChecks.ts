@@ -3,17 +3,17 @@
  * store's format version. A missing store is created. In an existing store, only outdated routines are replaced.
  */
 import * as Context from "effect/Context"
-import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { quoteArgument } from "../../base/diagnostics/sanitize.ts"
-import { VERSION } from "../../base/platform/version.ts"
-import type { DriverLog } from "../shared/driverLog.ts"
-import { backendError } from "../shared/errors.ts"
-import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
-import type { Connection } from "./connections/connection.ts"
-import { rejectOption } from "./errors.ts"
-import type { PostgresSettings } from "./settings.ts"
-import { IS_SET_READ_ONLY_SQL } from "./sql/incarnationFunctions.ts"
-import * as Literals from "./sql/literals.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
+import { VERSION } from "../../../base/platform/version.ts"
+import type { DriverLog } from "../../shared/driverLog.ts"
+import { backendError } from "../../shared/errors.ts"
+import { FORMAT_VERSION, formatMismatch } from "../../shared/format.ts"
+import { rejectOption } from "../common/errors.ts"
+import type { Connection } from "../connections/connection.ts"
+import type { PostgresSettings } from "../connections/settings.ts"
+import { IS_SET_READ_ONLY_SQL } from "../sql/incarnationFunctions.ts"
+import * as Literals from "../sql/literals.ts"
 import {
   creationScript,
   LIMIT_LOCK_WAITS,
@@ -21,7 +21,7 @@ import {
   replacementScript,
   ROUTINES_REVISION,
   storeExistsSql
-} from "./sql/schema.ts"
+} from "./schema.ts"
 
 /** PostgreSQL 14, in the format of `server_version_num`. */
 const MIN_SERVER_VERSION = 140_000
