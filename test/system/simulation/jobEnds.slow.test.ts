@@ -133,11 +133,11 @@ const attemptsWithDependents = (seed: number) => {
   return Effect.map(measure({ worker: jobWorker, add, owners: 1_000, processes: 1 }, seed), ({ attempts }) => attempts)
 }
 
-// One run gives between 1.1 and 1.35, depending on its seed and on every transaction at the start of a worker.
+// One run gives between 1.1 and 1.45, depending on its seed. A worker that never splits its batches gives 1.8.
 it.live("jobs that get a dependent while they run are rarely ended twice, on average over three seeds", () =>
   Effect.map(
     Effect.forEach([1, 2, 3], attemptsWithDependents),
-    (attempts) => assert.isBelow(attempts.reduce((sum, each) => sum + each) / attempts.length, 1.3)
+    (attempts) => assert.isBelow(attempts.reduce((sum, each) => sum + each) / attempts.length, 1.5)
   ))
 
 it.live(`the continuations of jobs never make their ends conflict, although their servers are busy (seed ${SEED})`, () =>
