@@ -122,6 +122,7 @@ export class StoreSlot {
   /** The monotonic time at which a new request has asked for the slot. It is `undefined` for other work. */
   readonly requestMillis: number | undefined
   readonly #tenant: object
+  readonly #weight: number
   #permit: PoolPermit
   #attemptStartMillis = 0
   #hasCaller = false
@@ -129,8 +130,10 @@ export class StoreSlot {
   #node: ListNode<StoreSlot> | undefined
   #resume: (() => void) | undefined
 
-  constructor(load: StoreLoad, tenant: object, workClass: SharedClass) {
+  /** The slot counts as `weight` transactions. */
+  constructor(load: StoreLoad, tenant: object, workClass: SharedClass, weight = 1) {
     this.#tenant = tenant
+    this.#weight = weight
     this.load = load
     this.#permit = this.#request(workClass)
     this.requestMillis = workClass === "request" ? this.#permit.sinceMillis : undefined
@@ -236,6 +239,6 @@ export class StoreSlot {
   #request(workClass: SharedClass): PoolPermit {
     this.load.scheduler.countTransactions(workClass, 1)
     const owner = this.#isContender ? contendersOf(this.#tenant) : this.#tenant
-    return this.load.pools[workClass].request(owner, workClass, 1, () => this.#resume?.())
+    return this.load.pools[workClass].request(owner, workClass, this.#weight, () => this.#resume?.())
   }
 }
