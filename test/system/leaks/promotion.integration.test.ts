@@ -23,7 +23,8 @@ const FLAGS = [
 const LOADS = [
   { load: "call", count: 3_000, maxBytes: 700 },
   { load: "request", count: 1_500, maxBytes: 800 },
-  { load: "job", count: 1_500, maxBytes: 2_500 }
+  { load: "job", count: 1_500, maxBytes: 2_500 },
+  { load: "workflow", count: 400, maxBytes: 13_000 }
 ]
 
 it.each(LOADS)("a $load that has ended leaves at most $maxBytes bytes", async ({ count, load, maxBytes }) => {
