@@ -6,11 +6,11 @@ import { LOADS, type OverloadRound } from "../overload/benchmark.ts"
 import type { ScaleResults } from "../scale/benchmark.ts"
 import type { Results } from "../support/benchmark.ts"
 import { formatNumber, median } from "../support/statistics.ts"
-import type { WidthRound } from "../width/benchmark.ts"
 import { drawChart } from "./chart.ts"
-import { compare, compareCosts, COSTS, formatRatio, isOurs, ratesOf } from "./comparison.ts"
+import { isOurs, ratesOf } from "./comparison.ts"
+import { listLosses, listSlowerReads } from "./losses.ts"
 import { drawScale, scaleTable } from "./scale.ts"
-import { gapsOf, TABLES } from "./tables.ts"
+import { TABLES } from "./tables.ts"
 
 const root = path.join(import.meta.dirname, "../..")
 export const PAGES = ["docs/reference/benchmarks.md", "bench/README.md", "README.md"]
@@ -82,25 +82,6 @@ const listHeadlines = (load: typeof loadResults): string => {
   ].join("\n")
 }
 
-const listSlowerReads = (results: Results<WidthRound>): Array<string> => {
-  const losses = gapsOf(results).filter(({ ratio }) => ratio > 1)
-  return losses.map(({ ratio, store, title }) =>
-    `- **A view on ${store}, ${title}:** ${formatRatio(ratio)} the CPU of node:http and SQL`
-  )
-}
-
-const listLosses = (all: ReadonlyArray<Results>): string =>
-  all.flatMap(({ cases }) => cases).flatMap((result) => {
-    const describe = (noun: string, losses: ReadonlyArray<{ ratio: number; rival: string }>) =>
-      losses.map(({ ratio, rival }) => `${formatRatio(ratio)} ${noun} of ${rival}`).join("; ")
-    const lines = [
-      describe("the rate", compare(result).filter(({ ratio }) => ratio < 1)),
-      ...COSTS.map(({ field, noun }) => describe(noun, compareCosts(result, field).filter(({ ratio }) => ratio > 1)))
-    ].filter((line) => line !== "")
-    if (lines.length <= 1) return lines.map((line) => `- **${result.title}:** ${line}`)
-    return [`- **${result.title}:**`, ...lines.map((line) => `  - ${line}`)]
-  }).join("\n")
-
 const drawOverload = ({ eachSecond }: OverloadRound): string =>
   drawPlot({
     title: `Calls arrive at ${LOADS.join(" and then ")} times the capacity`,
@@ -129,7 +110,9 @@ export const renderFiles = (load = loadResults): Record<string, string> => {
     conditions: listConditions(published, load),
     rounds: listRounds(published, load),
     headline: listHeadlines(load),
-    losses: [listLosses(published.map(load)), ...isPublished("reads") ? listSlowerReads(load("reads")) : []].join("\n"),
+    losses: [...listLosses(published.map(load)), ...isPublished("reads") ? listSlowerReads(load("reads")) : []].join(
+      "\n"
+    ),
     scale: scaleTable(scale)
   }
   for (const [name, format] of Object.entries(TABLES)) {

@@ -99,8 +99,10 @@ it("the page lists a higher cost for the database as a loss, and the chart shows
   const cases = [{ title: "Case", rows }]
   const files = renderFiles((name) => ({ ...loadResults(name), ...name === "carts" && { cases } }))
   const page = files["docs/reference/benchmarks.md"]!
-  const losses = ["0.50× the rate of lean", "1.50× the database CPU of lean", "3.0× the WAL of lean"]
-  assert.include(page, `- **Case:**\n${losses.map((loss) => `  - ${loss}\n`).join("")}- `)
+  assert.include(
+    page,
+    "- **Case.** effect-dgen reaches 50% of the rate of lean. It needs 1.50 times the database CPU of lean and 3.0 times the WAL of lean.\n"
+  )
   assert.include(page, "| heavy | 50 | faster, 2.0× | 600 | 1,800 |\n| elsewhere | 50 | faster, 2.0× | – | – |")
   assert.include(files["docs/images/benchmark.svg"], ">▼ more, 1.50×<")
 })
