@@ -28,6 +28,11 @@ export interface EagerJob {
   readonly data: unknown
   /** What the job's type will read at the job's end. Without it, the end is not predicted. */
   readonly endReads?: ReadonlyArray<Prediction> | undefined
+  /**
+   * Whether the handler lets other fibers run before it starts. Otherwise it starts within the commit's hooks, and
+   * whoever waits for that commit also waits while the handler computes.
+   */
+  readonly yieldsFirst?: boolean
 }
 
 /** Returns what the end of a job will read, if the store can make use of that. For `onCommit` hooks. */
@@ -55,7 +60,7 @@ export const startEagerly = Effect.fnUntraced(function*(
   id: Tuple.Element,
   pending: StoredJobRow,
   onDone: (() => void) | undefined,
-  { data, endReads }: EagerJob = { data: null }
+  { data, endReads, yieldsFirst = false }: EagerJob = { data: null }
 ): Effect.fn.Return<Job<unknown> | undefined> {
   const { model, tx } = jobScope
   const settings = yield* Settings.read(jobScope)
@@ -75,9 +80,10 @@ export const startEagerly = Effect.fnUntraced(function*(
   }
   const job = makeJob(model.type, id, token, row, data)
   writeJob(jobScope, id, undefined, row)
-  tx.onCommit.push(() =>
-    run({ job, row, isRoundRobin: false }, settings.leaseTimeoutMillis, onDone, predictEnd(jobScope, id, endReads))
-  )
+  tx.onCommit.push(() => {
+    const options = { endReads: predictEnd(jobScope, id, endReads), yieldsFirst }
+    run({ job, row, isRoundRobin: false }, settings.leaseTimeoutMillis, onDone, options)
+  })
   yield* countOnCommit(tx, model.type, "claimed", 1)
   return job
 })

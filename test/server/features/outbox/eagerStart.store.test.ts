@@ -1,7 +1,8 @@
 /** Tests durable actions that the commit which requests them also leases to a worker of its process. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Latch, Layer, Schema } from "effect"
+import { Array, Effect, Latch, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
+import { StrictMode } from "effect-dgen/testing"
 import { actionJobType } from "../../../../src/internal/server/features/outbox/storage.ts"
 import { commitWith, controlledProcess, LEASE } from "../../../support/commits.ts"
 import { assertConsistent } from "../../../support/races.ts"
@@ -27,7 +28,9 @@ class Shop extends DgenServer.Service<Shop>()("Shop", {
 const shop = Shop.behaviour({
   init: Effect.succeed(0),
   handlers: {
-    Order: (item, count) => DgenServer.reply(undefined, count + 1, [Shop.action("Mail", item)]),
+    // The yield lets the handlers of different shops overlap.
+    Order: (item, count) =>
+      Effect.as(Effect.yieldNow, DgenServer.reply(undefined, count + 1, [Shop.action("Mail", item)])),
     Pay: (item, count) => DgenServer.reply(undefined, count + 1, [Shop.action("Charge", item)])
   }
 })
@@ -39,7 +42,8 @@ const tuid = ["shop"]
 
 const counts = Tenant.transact(Admin.durableActions.counts(Shop))
 const untilDrained = until(counts, ({ pending, running }) => pending + running === 0)
-const order = (item: string) => Effect.flatMap(Shop.client({ tuid }), (client) => client.call("Order", item))
+const order = (item: string, server = tuid) =>
+  Effect.flatMap(Shop.client({ tuid: server }), (client) => client.call("Order", item))
 
 /** Starts a host. Its actions record their start, and those whose item begins with "slow" then wait for `proceed`. */
 const startHost = Effect.gen(function*() {
@@ -90,6 +94,27 @@ storeSuite((name, backend) => {
     live(
       "a durable action with only one attempt waits for a claim",
       Effect.map(commitsOfJob("Pay"), (commits) => assert.deepStrictEqual(commits, ["queue", "lease", "end"]))
+    )
+
+    live(
+      "the caller gets its reply before an eagerly started action computes",
+      Effect.gen(function*() {
+        const { inHost, items } = yield* startHost
+        assert.deepStrictEqual(yield* inHost(Effect.map(order("mail"), items)), [])
+        yield* untilDrained
+        assert.deepStrictEqual(items(), ["mail"])
+      })
+    )
+
+    live(
+      "strict mode does not blame a handler when the worker gets busy between the two runs",
+      Effect.gen(function*() {
+        const { inHost, items, proceed } = yield* startHost
+        const shops = Array.makeBy(100, (n) => `slow ${n}`)
+        yield* inHost(Effect.forEach(shops, (name) => order(name, [name]), { concurrency: "unbounded" }))
+        yield* Effect.andThen(proceed.open, untilDrained)
+        assert.sameMembers(items(), shops)
+      }).pipe(Effect.provide(StrictMode.layer))
     )
 
     live(

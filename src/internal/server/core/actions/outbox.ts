@@ -15,7 +15,7 @@ import { DATA_LIMIT_BYTES } from "../../../jobs/definition/model.ts"
 import { declareSecrets } from "../../../jobs/storage/manifest.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { nextIdentity } from "../../../store/transaction/identities.ts"
-import { traceToStore } from "../../../store/transaction/strictMode.ts"
+import { isRunTwice, traceToStore } from "../../../store/transaction/strictMode.ts"
 import type { ActionRequest } from "../../definition/model.ts"
 import { startHeadEagerly } from "../../features/outbox/eagerStart.ts"
 import { type DurableActionData, getActionJobModels } from "../../features/outbox/jobs.ts"
@@ -86,7 +86,9 @@ export const enqueueDurableActions = (
   const tags = new Set(entries.map(({ tag }) => tag))
   const { definition, keys } = server
   const models = getActionJobModels(definition)
-  const start = isFinal && !tx.isLookAhead ? startHeadEagerly(tx, definition, keys.tuid) : undefined
+  // Strict mode compares the writes of two runs, and a worker can get busy between them.
+  const mayStart = isFinal && !tx.isLookAhead && !isRunTwice(tx)
+  const start = mayStart ? startHeadEagerly(tx, definition, keys.tuid) : undefined
   const prepare = allReads([
     // A batch that has not expected a durable action has not fetched these keys.
     start === undefined ? Effect.void : tx.prefetch(() => outboxReads(tx, definition, keys)),

@@ -8,6 +8,7 @@
  * 1. Only the head of an outbox starts eagerly, so the actions of a server keep their order.
  * 2. An action never starts its last attempt eagerly. A claim can take its slot meanwhile, and a crash during the wait
  *    for another slot would leave the action dead without a run.
+ * 3. The action's handler yields before it starts, so that the caller of the message gets its reply first.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -73,6 +74,10 @@ export const startHeadEagerly =
     const jobScope = { model, tx, keys: getJobKeys(tx.prefix, model.type) }
     const row = encodedRow(tx, { ...job, identity: id, requester: tuid }, undefined)
     const endReads = isAlone ? predictOutbox(tx, definition.name, tuid) : undefined
-    const started = startEagerly(worker, jobScope, id, row, undefined, { data: data.success, endReads })
+    const started = startEagerly(worker, jobScope, id, row, undefined, {
+      data: data.success,
+      endReads,
+      yieldsFirst: true
+    })
     return Effect.map(started, (leased) => leased !== undefined)
   }
