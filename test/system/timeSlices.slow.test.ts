@@ -3,7 +3,10 @@ import { assert, describe, it } from "@effect/vitest"
 import { Array, Clock, Effect, Fiber, Layer, Schema, type Scope, Stream } from "effect"
 import { Backend, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { DurableClock } from "effect/workflow"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { runOnce } from "../../src/internal/store/transaction/retries/runAttempt.ts"
 import { makeProcess } from "../support/computingProcess.ts"
+import { withDriver } from "../support/driver.ts"
 import { withVirtualTime } from "../support/virtualTime.ts"
 import { Flow } from "../workflows/observe.ts"
 import { step } from "../workflows/support.ts"
@@ -98,6 +101,10 @@ const inWorkflows = (body: Parameters<typeof Flow.toLayer>[0], after = Effect.vo
 const following = (follow: (n: number) => Scenario, change: Scenario): Scenario =>
   Effect.all([forAll(follow), Effect.delay(change, 1_000)], { concurrency: "unbounded" })
 
+/** Runs `body` as `transactWith` does. */
+const inSqlTransaction = (body: Effect.Effect<unknown, never, Transaction.Transaction>): Scenario =>
+  Effect.flatMap(CurrentTenant, (tenant) => withDriver(tenant.backend, (driver) => runOnce(tenant, driver, body)))
+
 const emit = Tenant.transact(Cart.emitTx(1, { tuid: [0] }))
 
 const SCENARIOS: Record<string, (compute: Effect.Effect<void>) => Scenario> = {
@@ -112,6 +119,9 @@ const SCENARIOS: Record<string, (compute: Effect.Effect<void>) => Scenario> = {
   "actions": (compute) => Effect.andThen(host(Effect.void, compute), forAll((n) => call(n, "Notify"))),
   "transactions after a read": (compute) => forAll(() => Tenant.transact(Effect.andThen(read, compute))),
   "transactions after a sleep": (compute) => forAll(() => Tenant.transact(Effect.delay(compute, 100))),
+  "SQL transactions at their start": (compute) => forAll(() => inSqlTransaction(compute)),
+  "SQL transactions after a read": (compute) => forAll(() => inSqlTransaction(Effect.andThen(read, compute))),
+  "callers of an SQL transaction": (compute) => forAll(() => Effect.andThen(inSqlTransaction(read), compute)),
   "callers of a transaction": (compute) => forAll((n) => Effect.andThen(Tenant.transact(Work.add(n, n)), compute)),
   "callers of a transaction that fails": (compute) =>
     forAll(() => Effect.catch(Tenant.transact(Effect.andThen(read, new Refused())), () => compute)),
