@@ -186,3 +186,17 @@ describe.each([["remote", RemoteStore], ["in-process", MemoryBackend.layer]])("o
       })))
   }
 })
+
+it.live("a transaction with many reads in a row waits only once for the others that compute", () =>
+  withVirtualTime(Effect.gen(function*() {
+    const READS = 30
+    const { clock, compute, stalls } = makeProcess(yield* Clock.Clock, COMPUTE_MILLIS)
+    const load = forAll(() => Effect.forever(Tenant.transact(Effect.andThen(read, Effect.sync(compute)))))
+    const reads = Effect.forEach(Array.range(1, READS), (n) => Transaction.get(["price", n]))
+    yield* Effect.raceFirst(Tenant.transact(reads), load).pipe(
+      Effect.provide(Layer.provide(Tenant.layer(["slices"]), RemoteStore)),
+      Effect.provideService(Clock.Clock, clock)
+    )
+    // Up to two computations fit into each of its round trips.
+    assert.isAtMost(stalls.totalMillis / COMPUTE_MILLIS, NUMBERS.length + 2 * READS)
+  })))

@@ -36,6 +36,18 @@ export class LinkedList<A> {
     return node
   }
 
+  /** Like `append`, but passes the values at the end of the list for which `overtakes` is true. */
+  insert(value: A, overtakes: (other: A) => boolean): ListNode<A> {
+    let next: ListNode<A> | undefined
+    for (let other = this.#last; other !== undefined && overtakes(other.value); other = other.previous) next = other
+    if (next === undefined) return this.append(value)
+    const node: ListNode<A> = { value, previous: next.previous, next }
+    if (next.previous === undefined) this.#first = node
+    else next.previous.next = node
+    next.previous = node
+    return node
+  }
+
   /** Removes and returns the first value. */
   shift(): A | undefined {
     const first = this.#first

@@ -18,7 +18,7 @@ import type * as Scheduler from "effect/Scheduler"
 import { LinkedList } from "../collections/linkedList.ts"
 import { recognizeCopies } from "../platform/acrossCopies.ts"
 import { isBeingInterrupted } from "../platform/effectInternals.ts"
-import type { WorkScheduler } from "./scheduler.ts"
+import type { AttemptSlices } from "./scheduler.ts"
 
 type AnyFiber = Fiber.Fiber<unknown, unknown>
 
@@ -41,13 +41,13 @@ export class CountingScheduler implements Scheduler.Scheduler {
   /** The fiber from which all other fibers of this scheduler descend. */
   root: AnyFiber | undefined
   readonly inner: Scheduler.Scheduler
-  readonly #timeSlices: WorkScheduler | undefined
+  readonly #timeSlices: AttemptSlices | undefined
   /** Whether the next task continues a fiber that `inner` has just made yield. */
   #hasPreempted = false
   #isParked = false
   #parkedTasks: LinkedList<() => void> | undefined
 
-  constructor(inner: Scheduler.Scheduler, timeSlices?: WorkScheduler) {
+  constructor(inner: Scheduler.Scheduler, timeSlices?: AttemptSlices) {
     this.inner = inner
     this.#timeSlices = timeSlices
   }

@@ -3,7 +3,7 @@
  * 1995). A _work class_ says what work is for, such as `call` or `background` (`workClass.ts`). In a FIFO, a call would
  * wait behind a whole backlog of jobs, and with strict priorities the jobs could starve.
  *
- * 1. The entries of one class leave in the order of their arrival.
+ * 1. The entries of one class leave in the order of their arrival, unless one overtakes others when it is added.
  * 2. The next entry is from the class that has used the least, relative to its share.
  * 3. A class saves no credit while it does not wait, so it cannot shut the others out afterwards.
  */
@@ -11,6 +11,7 @@ import { LinkedList, type ListNode } from "../collections/linkedList.ts"
 import { byClass, SHARED_CLASSES, type SharedClass, SHARES } from "./workClass.ts"
 
 const always = () => true
+const never = () => false
 
 /** An entry's class must not change while the entry is queued. */
 export class FairQueue<A extends { readonly workClass: SharedClass }> {
@@ -28,7 +29,7 @@ export class FairQueue<A extends { readonly workClass: SharedClass }> {
     return this.#lanes[workClass].size
   }
 
-  /** Returns the entry of a class that has waited longest. */
+  /** Returns the entry of a class that leaves next. */
   firstOf(workClass: SharedClass): A | undefined {
     return this.#lanes[workClass].entries.first
   }
@@ -37,11 +38,11 @@ export class FairQueue<A extends { readonly workClass: SharedClass }> {
     return this.#lanes[workClass].entries.last
   }
 
-  append(entry: A): ListNode<A> {
+  append(entry: A, overtakes: (other: A) => boolean = never): ListNode<A> {
     const lane = this.#lanes[entry.workClass]
     lane.size++
     this.#size++
-    return lane.entries.append(entry)
+    return lane.entries.insert(entry, overtakes)
   }
 
   /** Removes an entry, unless it has left the queue. */

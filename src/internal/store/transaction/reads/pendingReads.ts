@@ -10,7 +10,7 @@ import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import { deriveRead, isResolved } from "../../../base/runtime/eager.ts"
-import type { WorkScheduler } from "../../../base/scheduling/scheduler.ts"
+import type { AttemptSlices } from "../../../base/scheduling/scheduler.ts"
 import { abortBody } from "../failures.ts"
 
 export interface ReadingAttempt {
@@ -21,8 +21,8 @@ export interface ReadingAttempt {
   pendingReads: number
   /** Called whenever an in-flight read completes. */
   readListeners: Set<() => void> | undefined
-  /** The scheduler of the process, if the body can run the application's code. */
-  timeSlices: WorkScheduler | undefined
+  /** Keeps the body within the time slices, if it can run the application's code. */
+  timeSlices: AttemptSlices | undefined
   /** Called when a read misses the cache. It may return a prefetch (`lookAhead.ts`), for which the read waits first. */
   onMiss: (() => Effect.Effect<unknown> | undefined) | undefined
 }
