@@ -39,6 +39,12 @@ const deposit = (tuid: [number]) => Tenant.transact(account.callTx("Deposit", un
 const withNewId = <R>(use: (id: number) => Effect.Effect<unknown, unknown, R>) => () =>
   Effect.flatMap(Random.nextInt, use)
 
+/**
+ * Simultaneous starts share a transaction and its counters, and evenly spaced ones do not. The delay keeps the starts
+ * apart while the capacity is measured too, so that it is the capacity for the load that follows.
+ */
+const startAlone = (id: number) => Effect.delay(Order.execute({ id }, { discard: true }), Math.abs(id) % 200)
+
 const MANY = 10_000
 
 /** Each kind has the keys per second with which the store serves a few hundred requests per second. */
@@ -49,7 +55,7 @@ const KINDS: Record<string, readonly [keysPerSecond: number, Request<any>, tier?
   "casts to many servers": [600, ofClient(MANY, (server) => server.cast("Touch")), "gate"],
   "casts to fifty servers": [600, ofClient(50, (server) => server.cast("Touch"))],
   "job adds": [1_000, withNewId((id) => Tenant.transact(Mails.add(id, 0))), "gate"],
-  "workflow starts": [1_500, withNewId((id) => Order.execute({ id }, { discard: true }))],
+  "workflow starts": [1_500, withNewId(startAlone)],
   "workflow polls": [70, withNewId((id) => Order.poll(`${id}`))],
   "timers": [1_000, ofClient(MANY, (server) => server.castLater("Touch", { delay: "1 hour" }))],
   "emits": [600, ofClient(MANY, (server) => server.emit(1))],
