@@ -27,6 +27,7 @@ import type { ReadWriteSet } from "../../backend/postgres/common/writeSet.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import type { AttemptSlices } from "../../base/scheduling/scheduler.ts"
 import { Attempt, type Keyspace } from "../transaction/attempt/attempt.ts"
 import type { RangeRead } from "../transaction/reads/reads.ts"
 import { overlappingWrites } from "./overlappingWrites.ts"
@@ -78,6 +79,8 @@ export class CallReader implements Reads {
   readonly readVersion: Effect.Effect<bigint>
   /** Whether a read may have seen a commit that is visible but not yet known to be durable. */
   hasUnconfirmedReads = false
+  /** The time slices of the call's effect. A statement waits for the fibers that wait there, so that it has their reads too. */
+  timeSlices: AttemptSlices | undefined
   readonly #call: UserCall
   readonly #keyspace: Keyspace
   readonly #partition: Partition
@@ -141,8 +144,6 @@ export class CallReader implements Reads {
       const entry: { readonly read: RangeRead; result?: RangeResult } = { read }
       this.#queue.push(entry)
       const send = Effect.suspend(() => {
-        // The previous holder of the mutex may have sent this read with its own.
-        if (entry.result !== undefined) return Effect.void
         const reads = this.#queue.map((queued) => queued.read)
         return Effect.map(this.#call.read(this.#partition, reads), (results) => {
           this.hasUnconfirmedReads ||= results.isUnconfirmed
@@ -152,7 +153,11 @@ export class CallReader implements Reads {
           })
         })
       })
-      return Effect.map(Effect.andThen(Effect.yieldNow, this.#sending.withPermit(send)), () => entry.result!)
+      // The previous holder of the mutex may have sent this read with its own.
+      const sendInTurn = Effect.suspend(() =>
+        entry.result === undefined ? Effect.andThen(this.timeSlices?.afterWaiters ?? Effect.void, send) : Effect.void
+      )
+      return Effect.map(Effect.andThen(Effect.yieldNow, this.#sending.withPermit(sendInTurn)), () => entry.result!)
     })
   }
 

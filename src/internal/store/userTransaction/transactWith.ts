@@ -176,6 +176,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   let attempt: Attempt | undefined
   const body = Effect.flatMap(CurrentAttempt, (tx) => {
     attempt = tx
+    reader.timeSlices = tx.timeSlices
     // All calls of the SQL transaction commit together, so they share the size limit and the numbering of
     // versionstamps.
     tx.size += sqlTransaction.bytes
