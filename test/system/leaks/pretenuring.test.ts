@@ -10,8 +10,9 @@ const ASSIGNED_LITERAL = /\w(\.#?\w+|\[[\w.]+\]) = (async )?(function|\([^()]*\)
 /** The code that runs for every call, transaction, job or step. */
 const HOT_PATHS = [
   "src/internal/{store,queue,jobs,workflows}/**/*.ts",
-  "src/internal/backend/{embedded,sqlite,postgres,foundationdb}/*.ts",
-  "src/internal/base/runtime/*.ts",
+  "src/internal/backend/{embedded,sqlite,foundationdb}/*.ts",
+  "src/internal/backend/postgres/{common,driver}/*.ts",
+  "src/internal/base/{background,runtime}/*.ts",
   "src/internal/server/{api,state,storage}/**/*.ts",
   "src/internal/server/core/{client,direct,handlers,instance,pipeline,replies}/*.ts",
   "src/internal/server/extensions/{admission,transactional}/*.ts"
