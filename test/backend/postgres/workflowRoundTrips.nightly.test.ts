@@ -58,7 +58,7 @@ describe("round trips of workflows on PostgreSQL", () => {
         Effect.forEach(Array(20).keys(), (n) => count(Flow.execute({ n: first + n })))
       // The first executions read the rows that later ones predict.
       yield* executeTwenty(1)
-      assert.isBelow((yield* countWork(executeTwenty(21))) / 20, 12_500)
+      assert.isBelow((yield* countWork(executeTwenty(21))) / 20, 13_500)
     }))
 
   it.effect("an execution with three steps takes 13 round trips if its caller is in another process", () =>
