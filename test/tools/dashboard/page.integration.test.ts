@@ -862,13 +862,20 @@ describe("the dashboard in a browser", () => {
       yield* navigate("servers")
       const received: Array<http.IncomingMessage> = []
       const other = `http://127.0.0.1:${((yield* otherOrigin("", received)).address() as AddressInfo).port}/`
-      const stored = yield* browse(async () => {
+      const session = yield* browse(() => inPage<string>(page, `localStorage.getItem("effect-dgen-session")`))
+      const [referrer, stored] = yield* browse(async () => {
         await inPage(page, `location.href = ${JSON.stringify(other)}`)
         await page.waitForURL(other)
         await inPage(page, `document.cookie = "effect-dgen-session=tossed; max-age=5"`)
-        return await inPage(page, "JSON.stringify([document.referrer, localStorage, sessionStorage])")
+        return await inPage<[string, string]>(
+          page,
+          "[document.referrer, JSON.stringify([localStorage, sessionStorage])]"
+        )
       })
-      assert.strictEqual(stored, JSON.stringify(["", {}, {}]))
+      assert.strictEqual(referrer, "")
+      // The storage need not be empty: the system can reuse the port of an earlier test's dashboard.
+      assert.isNotEmpty(session)
+      assert.notInclude(stored, session)
       assert.isNotEmpty(received)
       const body = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const request of received) {
