@@ -858,24 +858,18 @@ describe("the dashboard in a browser", () => {
     "another port on the same host receives no credentials from the browser, and the session survives reloads",
     Effect.gen(function*() {
       yield* seedShop()
-      const { navigate, origin, page, url } = yield* openPage()
+      // In the shared context, the other port could have the storage of an earlier test's dashboard.
+      const { navigate, origin, page, url } = yield* openPage({}, newIsolatedPage)
       yield* navigate("servers")
       const received: Array<http.IncomingMessage> = []
       const other = `http://127.0.0.1:${((yield* otherOrigin("", received)).address() as AddressInfo).port}/`
-      const session = yield* browse(() => inPage<string>(page, `localStorage.getItem("effect-dgen-session")`))
-      const [referrer, stored] = yield* browse(async () => {
+      const stored = yield* browse(async () => {
         await inPage(page, `location.href = ${JSON.stringify(other)}`)
         await page.waitForURL(other)
         await inPage(page, `document.cookie = "effect-dgen-session=tossed; max-age=5"`)
-        return await inPage<[string, string]>(
-          page,
-          "[document.referrer, JSON.stringify([localStorage, sessionStorage])]"
-        )
+        return await inPage(page, "JSON.stringify([document.referrer, localStorage, sessionStorage])")
       })
-      assert.strictEqual(referrer, "")
-      // The storage need not be empty: the system can reuse the port of an earlier test's dashboard.
-      assert.isNotEmpty(session)
-      assert.notInclude(stored, session)
+      assert.strictEqual(stored, JSON.stringify(["", {}, {}]))
       assert.isNotEmpty(received)
       const body = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
       for (const request of received) {
@@ -886,7 +880,7 @@ describe("the dashboard in a browser", () => {
       }
       assert.isDefined(yield* cartSummary(1))
 
-      const tab = (yield* newPage).page
+      const tab = yield* browse(() => page.context().newPage())
       for (const load of [() => tab.goto(`${origin}/#/servers`), () => tab.reload(), () => tab.goto(url)]) {
         yield* browse(() => load().then(() => tab.getByText("shop / live").waitFor()))
       }
