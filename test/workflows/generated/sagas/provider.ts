@@ -40,7 +40,8 @@ export const makeProvider = (journal: Journal) =>
     /** The compensations and finalizers that have taken effect, also by the hand of an operator. */
     const undos: Array<{ readonly execution: string; readonly name: string; readonly receipt?: number }> = []
     const keys = new Map<string, { readonly at: number; readonly result: number }>()
-    const underWay = new Set<Call>()
+    /** The calls that have not arrived, each with its time of arrival and what happens then. */
+    const underWay = new Map<Call, { readonly at: number; readonly arrive: () => void }>()
 
     /** `apply` receives the time of the arrival, because the clock can jump over it. */
     const receive = Effect.fnUntraced(function*(call: Call, apply: (at: number) => number) {
@@ -49,13 +50,13 @@ export const makeProvider = (journal: Journal) =>
       if (answer === "unavailable") return yield* Effect.fail(new Error(MESSAGES.unavailable))
       const delay = DELAYS[answer] ?? USUAL_DELAY_MILLIS
       if (answer === "declined") return yield* Effect.delay(Effect.fail(new Declined()), delay)
+      const at = call.at + delay
       const arrive = () => {
-        const at = call.at + delay
-        underWay.delete(call)
+        if (!underWay.delete(call)) return
         if (call.kind === "find" || at - (keys.get(key)?.at ?? -Infinity) < KEY_LIFETIME_MILLIS) return
         keys.set(key, { at, result: apply(at) })
       }
-      underWay.add(call)
+      underWay.set(call, { at, arrive })
       yield* Effect.forkIn(Effect.delay(Effect.sync(arrive), delay), scope)
       yield* answer === "lost" ? Effect.never : Effect.sleep(delay + USUAL_DELAY_MILLIS)
       if (answer === "garbled") throw new SyntaxError(MESSAGES.garbled)
@@ -77,8 +78,11 @@ export const makeProvider = (journal: Journal) =>
       serve("send", request, (call) => receive(call, (at) => ledger.push({ ...request, at }) - 1))
 
     /** Returns the receipt of the request with this key, or -1 if a lookup at the time `now` does not show it. */
-    const search = (key: string, now: number) =>
-      ledger.findIndex((line) => line.key === key && line.at + LOOKUP_LAG_MILLIS <= now)
+    const search = (key: string, now: number) => {
+      // After a jump of the clock, a lookup can run before the fibers of the calls that have arrived meanwhile.
+      for (const { arrive, at } of underWay.values()) if (at + LOOKUP_LAG_MILLIS <= now) arrive()
+      return ledger.findIndex((line) => line.key === key && line.at + LOOKUP_LAG_MILLIS <= now)
+    }
 
     const find = (request: Request) =>
       serve("find", request, (call) =>
