@@ -100,7 +100,7 @@ describe("undeclared fields", () => {
       const payload = Result.getOrThrow(getCodec(rich).encode(makeValue(rich)))
       assert.strictEqual(findNew(plain, payload), `the field "${path}"`)
       assert.isUndefined(findNew(plain, payload, { earlier: declare(rich).fields }))
-      assert.isFalse(declare(rich).mayLackField({ name: "Pay", json: payload }))
+      assert.isFalse(declare(rich).mayHaveUndeclared({ name: "Pay", json: payload }))
     })
   }
 
