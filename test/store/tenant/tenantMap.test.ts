@@ -80,6 +80,25 @@ test("a request that is interrupted does not interrupt the opening", function*()
   assert.deepStrictEqual(app.open, ["acme"])
 })
 
+test("a tenant that is replaced while a request waits for its opening is opened only once", function*() {
+  const app = makeCustomerApp()
+  const slow = Layer.provide(app.layer, Layer.effectDiscard(Effect.sleep("2 seconds")))
+  // A lookup that does not wait lets the request go on within the interruption of the first opening.
+  const prefixes = new Map<string, Uint8Array | undefined>()
+  const { directory } = yield* Backend.Backend
+  const recreate = Effect.all([remove("acme"), create("acme")]).pipe(
+    Effect.andThen(directory.find(["customers", "acme"])),
+    Effect.map((prefix) => prefixes.set("acme", prefix))
+  )
+  const customers = yield* Tenant.makeMap(["customers"], () => slow).pipe(
+    withDirectory(() => ({ find: (path) => Effect.sync(() => prefixes.get(path.at(-1)!)) }))
+  )
+  yield* Effect.andThen(Effect.sleep("1 second"), recreate)
+  const request = yield* Effect.forkChild(Effect.provide(currentId, customers.get("acme")))
+  yield* Effect.all([Effect.sleep("1 second"), recreate, customers.create("acme"), Fiber.join(request), aMinute])
+  assert.deepStrictEqual(app.open, ["acme"])
+})
+
 test("a tenant that is removed just after it was found is not created again", function*() {
   const { directory } = yield* Backend.Backend
   const app = makeCustomerApp()

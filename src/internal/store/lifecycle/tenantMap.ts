@@ -219,6 +219,8 @@ class RunningTenants<E> {
         if (entry !== known || timeline.epoch !== epoch) continue
         this.#entries.delete(id)
         entry.fiber?.interruptUnsafe()
+        // The interruption can resume a request that has waited for the entry, and that request can start the next one.
+        if (this.#entries.has(id)) continue
       }
       if (found === undefined) return undefined
       if (this.isClosing) return yield* backendError("Closed", "the scope of Tenant.makeMap has closed")
