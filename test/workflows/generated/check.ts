@@ -48,8 +48,9 @@ const findLate = (root: Node, journal: ReadonlyArray<Entry>) =>
 const findInChildren = ({ root }: Program, { journal, results }: Observation) =>
   leavesOf(root).flatMap((child) => {
     if (!results.has(child.name)) return []
-    const reachesChildren = results.get("root") === "interrupted" || results.get("root") === "failed"
-    const interrupt = reachesChildren ? { atMillis: 0, isUnsafe: true } : undefined
+    const hasRootGivenUp = results.get("root") === "interrupted" || results.get("root") === "failed"
+    // A timeout, a lost race, a failed sibling or the end of a fork interrupts the child that its branch awaits.
+    const interrupt = hasRootGivenUp || isInBranch(root, child) ? { atMillis: 0, isUnsafe: true } : undefined
     const own = journal.filter(({ name }) => name.includes(`${child.name}/`))
     const fits = outcomesOf({ root: childOf(child), interrupt }, false)
       .some((outcome) => outcome.result === results.get(child.name) && shows(outcome, own, () => false))
