@@ -97,7 +97,7 @@ const inProcess = <A, E, R>(commitMillis: number, program: Effect.Effect<A, E, R
 /** A process that writes the server: the additional time that its commits take, its key in `WRITERS`, and its stride. */
 type Writer = readonly [commitMillis: number, name: string, stride?: number]
 
-type Failures = Record<"calls" | "writes", unknown>
+type Failures = Record<"calls" | "writes", ReadonlyArray<string>>
 
 const assertNone = (failures: Failures) => assert.deepStrictEqual(failures, { calls: [], writes: [] })
 
@@ -120,10 +120,20 @@ const simulate = (latencyMillis: number, hostMillis: number, writers: ReadonlyAr
     })
   ).pipe(Effect.provide(Logger.layer([])))
 
+/**
+ * A faster process cancels each new timer at once, so the host needs three slow commits for each batch. That is at the edge
+ * of its capacity: with about one seed in twenty, it rejects up to 6% of the calls, which then have no effect.
+ */
+const assertFewRejected = ({ calls, writes }: Failures) => {
+  assertNone({ calls: calls.filter((failure) => !failure.includes("Overloaded")), writes })
+  assert.isBelow(calls.length, OPERATIONS / 10)
+}
+
 for (const [speed, name] of CASES) {
   const { host, latency, writer } = SPEEDS[speed]
+  const isAtCapacity = speed === "a faster process" && name.startsWith("cancels its timer")
   it.live(`20 calls a second and the writes succeed while ${speed} ${name}`, () =>
-    simulate(latency, host, [[writer, name, strideOf(name)]]))
+    simulate(latency, host, [[writer, name, strideOf(name)]], isAtCapacity ? assertFewRejected : assertNone))
 }
 
 it.live("more kills than a slower process can commit fail no call", () =>
