@@ -229,7 +229,7 @@ describe("an incident in the dashboard", () => {
         assert.isTrue(await confirm.isDisabled())
         await page.getByRole("checkbox", { name: /without the events that retention has deleted/ }).check()
         await confirm.click()
-        await page.getByText("Reset the projection p of Feed.").waitFor()
+        await page.getByText("Reset the projection p of Feed.").first().waitFor()
       })
     })
   )
