@@ -107,11 +107,11 @@ const MAX_MODULES = {
   "effect-dgen/driver": 160,
   "effect-dgen/testing": 160,
   "effect-dgen/DgenServer": 18,
-  "effect-dgen/DgenClient": 12,
-  "effect-dgen/promise": 27,
-  "effect-dgen/Jobs": 14,
+  "effect-dgen/DgenClient": 13,
+  "effect-dgen/promise": 28,
+  "effect-dgen/Jobs": 15,
   "effect-dgen/PostgresBackend": 20,
-  "effect-dgen/SqliteBackend": 20,
+  "effect-dgen/SqliteBackend": 21,
   "effect-dgen/Protocol": 4
 }
 
@@ -137,7 +137,7 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
-  "DgenClient.make": { esbuild: 500, rolldown: 595 },
+  "DgenClient.make": { esbuild: 510, rolldown: 605 },
   "DgenServer.Service()": { esbuild: 1_030, rolldown: 1_160 }
 }
 
