@@ -97,7 +97,7 @@ const inProcess = <A, E, R>(commitMillis: number, program: Effect.Effect<A, E, R
 /** A process that writes the server: the additional time that its commits take, its key in `WRITERS`, and its stride. */
 type Writer = readonly [commitMillis: number, name: string, stride?: number]
 
-type Failures = Record<"calls" | "writes", ReadonlyArray<string>>
+type Failures = Record<"calls" | "writes", unknown>
 
 const assertNone = (failures: Failures) => assert.deepStrictEqual(failures, { calls: [], writes: [] })
 
@@ -125,8 +125,9 @@ const simulate = (latencyMillis: number, hostMillis: number, writers: ReadonlyAr
  * of its capacity: with about one seed in twenty, it rejects up to 6% of the calls, which then have no effect.
  */
 const assertFewRejected = ({ calls, writes }: Failures) => {
-  assertNone({ calls: calls.filter((failure) => !failure.includes("Overloaded")), writes })
-  assert.isBelow(calls.length, OPERATIONS / 10)
+  const failures = calls as ReadonlyArray<string>
+  assertNone({ calls: failures.filter((failure) => !failure.includes("Overloaded")), writes })
+  assert.isBelow(failures.length, OPERATIONS / 10)
 }
 
 for (const [speed, name] of CASES) {
