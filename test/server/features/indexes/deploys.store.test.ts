@@ -165,8 +165,11 @@ storeSuite((name, backend) => {
         const ada = yield* Same.client("ada")
         yield* ada.castAll([["CastEmail", null], ["CountEmails"], ["CastEmail", "new@"], ["CountEmails"]])
         const [writesOld, writesNew] = [writes("old@"), writes("new@")]
+        // The backfill writes the old key, and is refused. The batch writes the new one, and commits only after that.
+        const refused = yield* Deferred.make<void>()
+        const refuse = Effect.andThen(Deferred.succeed(refused, undefined), Effect.fail(conflict))
         const tenant = yield* interceptedTenant({
-          before: (request) => !writesNew(request) && writesOld(request) ? Effect.fail(conflict) : Effect.void
+          before: (request) => writesNew(request) ? Deferred.await(refused) : writesOld(request) ? refuse : Effect.void
         })
         yield* inTenant(tenant)(Layer.build(Same.layer()))
         assert.strictEqual(yield* ada.call("Bump"), 2)
