@@ -21,12 +21,11 @@ it("every published benchmark has stored results, and one table", () => {
   for (const name of Object.keys(TABLES)) assert.lengthOf(pages.split(`<!-- generated: ${name} -->`), 2, name)
 })
 
-it("all published results come from unmodified commits, and all but the burst from one commit and one machine", () => {
+it("all published results come from one unmodified commit and one machine", () => {
   const { commit } = loadResults("scale")
-  for (const each of [commit, loadResults("burst").commit]) assert.match(each, /^[0-9a-f]+$/)
+  assert.match(commit, /^[0-9a-f]+$/)
   const expected = describeRun({ ...loadResults("carts"), commit })
-  // The burst is newer than the other results, and the page names its commit.
-  const others = Object.keys(TABLES).filter((name) => name !== "burst" && describeRun(loadResults(name)) !== expected)
+  const others = Object.keys(TABLES).filter((name) => describeRun(loadResults(name)) !== expected)
   assert.deepStrictEqual(others, [], `These differ from "${expected}". Run npm run bench -- all --publish`)
 })
 
