@@ -111,7 +111,7 @@ const COMMANDS = {
   rules: { about: "A simulation of each adaptive rule, switched on and off", run: simulateRules },
   work: { about: "The function calls and the allocated bytes of a cart, a job and a workflow", run: countWork },
   all: {
-    about: "All published benchmarks, and then scale, in about 100 minutes",
+    about: "All published benchmarks, and then scale, in about 90 minutes",
     run: () => measure(Object.keys(TABLES), { withScale: true })
   },
   page: withoutOptions("Renews the pages and the charts from the stored results", writePages),
