@@ -88,6 +88,10 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const BatchApp = Layer.provideMerge(Layer.merge(Batch, Worker), DgenWorkflow.layer())
       $equal((await $run(Effect.exit(Order.execute({ orderId: "a" })), BatchApp))._tag, "Failure")
       $equal(shipped.join(), "pen")`,
+    bookWithRetries: `const Patient = Order.toLayer(({ orderId }) => Effect.orDie(bookWithRetries(orderId)))
+      const Worker = Booking.toLayer(({ attempt }) => attempt === 1 ? Effect.fail("no courier") : Effect.succeed("booked"))
+      const PatientApp = Layer.provideMerge(Layer.merge(Patient, Worker), DgenWorkflow.layer())
+      $equal(await $run(Order.execute({ orderId: "a" }), PatientApp), "booked")`,
     shipInBackground:
       `const Quick = Order.toLayer(({ orderId }) => Effect.map(shipInBackground(orderId), ({ _tag }) => _tag))
       const QuickApp = Layer.provideMerge(Layer.merge(Quick, ParcelWorker), DgenWorkflow.layer())
