@@ -2,7 +2,6 @@
  * Validates user-written messages and definitions, and compiles them to the runtime model. An invalid definition is a
  * programming error, so these functions throw a `TypeError`.
  */
-import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
@@ -11,7 +10,7 @@ import { throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
 import { compileEvents } from "./events.ts"
 import { compileIndexes } from "./indexes.ts"
 import type * as Model from "./model.ts"
-import { RUN_OPTION_PLACES } from "./optionRules.ts"
+import { DEFAULT_IDEMPOTENCY_RETENTION_MILLIS, RUN_OPTION_PLACES } from "./optionRules.ts"
 import { parseOrThrow } from "./parse.ts"
 import {
   type Actions,
@@ -77,9 +76,6 @@ const MAX_DURABLE_TAG_BYTES = 256
 /** Default and maximum number of timers per server. Larger workloads should be spread over several servers. */
 const MAX_TIMERS = 100_000
 
-/** Default retention of idempotency records. It is longer than senders usually keep retrying. */
-const DEFAULT_IDEMPOTENCY_RETENTION = Duration.hours(24)
-
 /** Maximum retention (100 years), which keeps expiry times within the range of `Date`. */
 const MAX_IDEMPOTENCY_RETENTION_MILLIS = 100 * 366 * 24 * 60 * 60_000
 
@@ -94,7 +90,7 @@ const RULES = {
       Options.MillisBetween(Number.MIN_VALUE, MAX_IDEMPOTENCY_RETENTION_MILLIS),
       "a positive duration of at most 100 years"
     ),
-    Duration.toMillis(DEFAULT_IDEMPOTENCY_RETENTION)
+    DEFAULT_IDEMPOTENCY_RETENTION_MILLIS
   ),
   history: Options.optional(Options.integer(0, MAX_HISTORY), 0),
   maxTimers: Options.optional(Options.integer(1, MAX_TIMERS), MAX_TIMERS),

@@ -17,6 +17,9 @@ export const MIN_HEARTBEAT_TIMEOUT_MILLIS = 100
  */
 export const MAX_CALL_CRASHES = 5
 
+/** Default retention of idempotency records. It is longer than senders usually keep retrying. */
+export const DEFAULT_IDEMPOTENCY_RETENTION_MILLIS = Duration.toMillis("24 hours")
+
 const { boolean, duration, integer, optional, positiveDuration } = Rules
 
 /** The default is shorter than process supervisors usually wait before they kill a process. */

@@ -107,9 +107,11 @@ storeSuite((name, backend) => {
           yield* assertConsistent
         })
       )
+      // "Work" fails in its locked handler, so it has taken the lock.
+      const fateOfKey = tag === "Work" ? "keeps the key" : "frees the key"
       for (const [operation, error] of [["deadLetter", "DeadLettered"], ["remove", "MessageRemoved"]] as const) {
         test(
-          `${operation} (${tag} ${id}) answers the caller, frees the key and lets the next message run at once`,
+          `${operation} (${tag} ${id}) answers the caller, ${fateOfKey} and lets the next message run at once`,
           Effect.gen(function*() {
             const { call, client, control, row } = yield* send
             yield* operate(operation, row.id)
@@ -118,7 +120,11 @@ storeSuite((name, backend) => {
             const causes = (yield* deadLetters).map(({ cause }) => cause.includes(row.lastError!.message))
             assert.deepStrictEqual(causes, operation === "remove" ? [] : [true])
             control.isFixed = true
-            assert.strictEqual(yield* client.call(tag, id, { idempotencyKey: "k" }), id)
+            const retry = Effect.catch(
+              client.call(tag, id, { idempotencyKey: "k" }),
+              ({ _tag }) => Effect.succeed(_tag)
+            )
+            assert.strictEqual(yield* retry, tag === "Work" ? error : id)
             yield* assertConsistent
           })
         )

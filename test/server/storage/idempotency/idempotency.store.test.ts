@@ -250,7 +250,7 @@ storeSuite((name, backend) => {
         )
         for (const threshold of [Infinity, 1]) {
           test(
-            `a crashed locked handler releases the idempotency key (threshold ${threshold}) and fails all waiting calls`,
+            `a crashed locked handler keeps the idempotency key (threshold ${threshold}) and fails all waiting calls`,
             Effect.gen(function*() {
               const { started, release, locked } = yield* gate
               yield* start({ deadLetterThreshold: threshold }, locked)
@@ -261,7 +261,7 @@ storeSuite((name, backend) => {
               // The second call stays in the queue until the lock is released.
               yield* release(Effect.die(new Error("the locked handler crashed")))
               for (const call of calls) assert.strictEqual(yield* errorTag(call), "DeadLettered")
-              assert.notStrictEqual((yield* checkout.result(key))._tag, "Waiting")
+              assert.strictEqual((yield* checkout.result(key))._tag, "Done")
             })
           )
         }

@@ -63,14 +63,19 @@ race("a resent call takes the place of an original that expires", function*() {
   assert.strictEqual(yield* resent.outcome, "a")
 })
 
-race("a cast takes effect if it is resent after the locked handler of its original has crashed", function*() {
-  const { control, host, texts } = makeShelf(LIMITED)
-  const send = Effect.andThen((yield* host()).cast("Hold", "crash", KEYED), Effect.sleep("2 seconds"))
-  yield* send
-  control.isFixed = true
-  yield* send
-  assert.deepStrictEqual(yield* texts, ["crash"])
-})
+race(
+  "a resent cast is dropped after the locked handler of its original has crashed, and a requeue runs it once",
+  function*() {
+    const { control, host, queue, texts } = makeShelf(LIMITED)
+    const send = Effect.andThen((yield* host()).cast("Hold", "crash", KEYED), Effect.sleep("2 seconds"))
+    yield* send
+    control.isFixed = true
+    yield* send
+    assert.deepStrictEqual(yield* texts, [])
+    yield* Effect.andThen(DgenQueue.requeueAll(queue), send)
+    assert.deepStrictEqual(yield* texts, ["crash"])
+  }
+)
 
 for (const way of ["together", "separately"]) {
   race(`two different casts with one key are both enqueued if they are sent ${way}`, function*() {

@@ -35,6 +35,10 @@ export const readResult = Effect.fnUntraced(function*(server: ClientTarget, tx: 
   if (record?._tag === "Open") return { _tag: "Waiting" } as const
   if (record?._tag !== "Done" || record.expiryMillis <= tx.timeMillis) return { _tag: "Unknown" } as const
   const reply = yield* IdempotencyRecords.readReply(tx, server.keys, key, record)
+  // The definition may not have the record's tag, and a failure must not then look like a cast's success.
+  if (reply !== undefined && IdempotencyRecords.hasFailed(record)) {
+    return { _tag: "Done", exit: Replies.decodeLibraryError(server, record.tag, reply) } as const
+  }
   const message = server.definition.messages.get(record.tag)
   return { _tag: "Done", exit: reply && message ? Replies.decode(server, message, reply) : Exit.void } as const
 })

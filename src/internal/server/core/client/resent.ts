@@ -25,6 +25,7 @@ import { waitUntil } from "../../../store/watches/watchLoop.ts"
 import type { SendTerms } from "../../definition/model.ts"
 import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fingerprint.ts"
 import { queuedKey } from "../../storage/idempotency/queuedKeys.ts"
+import { decodeRecord } from "../../storage/idempotency/recordCodec.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
 import type { ClientTarget, Recipient } from "../../storage/target.ts"
 import * as Replies from "../replies/replyCodec.ts"
@@ -73,7 +74,7 @@ export const findOriginal = (tx: Attempt, server: Recipient, message: Outgoing):
   if (key === undefined) return Effect.undefined
   const reads = allReads(lookupKeys(server, key).map((storeKey) => tx.get(storeKey, "snapshot")))
   return Effect.flatMapEager(reads, ([bytes, queued]): Effect.Effect<Resent | undefined> => {
-    const record = IdempotencyRecords.decode(bytes)
+    const record = decodeRecord(bytes)
     if (record === undefined || !IdempotencyRecords.isLive(record, tx.timeMillis)) {
       const isOriginalQueued = queued !== undefined && matches(server, message, queued)
       return Effect.succeed(isOriginalQueued ? { _tag: "Resent", reply: undefined } : undefined)

@@ -79,11 +79,7 @@ const applyMessage = Effect.fnUntracedEager(function*(
   // The handler may have answered its own call with `replyTo`. As in the queue, that reply wins unless it was rolled back.
   const isRolledBack = handled.outcome === "error" || handled.outcome === "rejected"
   if (source.kind === "direct" && !isRolledBack) reply = getInlineReply(tx) ?? reply
-  if (idempotencyKey !== undefined) {
-    // A crash frees the key for a call after the fix, unless a locked handler has had its side effect.
-    const freesKey = handled.crashCause !== undefined && source.kind !== "lock"
-    yield* updateIdempotencyRecord(server, tx, input, handled, reply, freesKey)
-  }
+  if (idempotencyKey !== undefined) yield* updateIdempotencyRecord(batch, delivery, handled, reply)
   if (caller !== undefined) {
     // A server that terminates cannot send a deferred reply.
     if (handled.terminates === true) reply ??= Replies.killed

@@ -109,9 +109,11 @@ export class HandlerCrashed extends Schema.TaggedError<HandlerCrashed>("effect-d
  * - Its handler has changed something, and has returned a reply that does not match its schema. Nothing was committed.
  * - An operator has moved it.
  *
- * The dead letter has freed its idempotency key, so the caller can send the call again with that key after a fix. Do not
- * do that with a call that locks, or if `reason` is `"ImpureHandler"`, because the handler may have acted on another
- * system. `requeueAll` leaves dead calls in place.
+ * If the message has taken the lock, its idempotency key stays used. A retry with that key gets this error again, until an
+ * operator requeues the message or `idempotencyRetention` ends. `requeueAll` leaves dead calls in place.
+ *
+ * Any other dead letter frees its key, so the caller can send the call again after a fix. Do not do that if `reason` is
+ * `"ImpureHandler"`, because the handler may have acted on another system.
  *
  * An `ErrorReporter` ignores this error, because the dead letter itself is reported.
  *

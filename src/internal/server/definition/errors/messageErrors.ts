@@ -19,8 +19,9 @@ export class MessageExpired
 }
 
 /**
- * An operator deleted the message of a call with `Admin.messages.remove`. It did not change the state, and its
- * idempotency key is free. If it had taken the lock, the side effects of its locked handler may have happened.
+ * An operator deleted the message of a call with `Admin.messages.remove`. If the message had taken the lock, the side
+ * effects of its locked handler may have happened, so a retry with its idempotency key gets this error again. Otherwise
+ * the message had no effect, and its key is free.
  *
  * @since 0.1.0
  * @category errors

@@ -103,8 +103,9 @@ export type CallError =
 /**
  * The status of an idempotency key:
  *
- * - `Waiting`: the message was handled, but has no reply yet.
- * - `Done`: the message is complete, and `exit` is its reply (`void` for a cast).
+ * - `Waiting`: the message has taken the lock or will reply later, and has no result yet.
+ * - `Done`: the message is complete, and `exit` is its reply (`void` for a cast). If it took the lock and then failed,
+ *   `exit` is the error, such as `DeadLettered`. A requeue of that dead letter makes the status `Waiting` again.
  * - `Unknown`: no message with this key was handled within `idempotencyRetention`.
  *
  * @since 0.1.0
@@ -201,7 +202,7 @@ export interface Client<M, State, Event = never> extends EventClient<Event> {
   readonly cancelTimer: (id: string) => Effect.Effect<boolean, Errors.InvalidOption | BackendError>
   /** The pending timers, ordered by due time. */
   readonly timers: Effect.Effect<ReadonlyArray<TimerInfo>, BackendError>
-  /** Returns the status of an idempotency key. A message that is still in the queue is reported as `Unknown`. */
+  /** Returns the status of an idempotency key. A message that has not run yet is reported as `Unknown`. */
   readonly result: (
     idempotencyKey: string
   ) => Effect.Effect<

@@ -26,7 +26,7 @@ import { isFailing } from "../../../queue/itemHeader.ts"
 import * as Queue from "../../../queue/queue.ts"
 import { decodeAlarm } from "../../../server/storage/agenda/row.ts"
 import * as Header from "../../../server/storage/header.ts"
-import { Records } from "../../../server/storage/idempotency/records.ts"
+import { hasFailed, Records } from "../../../server/storage/idempotency/records.ts"
 import type { ServerManifest } from "../../../server/storage/manifest.ts"
 import { STATE_LIMIT_BYTES } from "../../../server/storage/stateSize.ts"
 import { readTimerPage } from "../../../server/storage/timers/read.ts"
@@ -131,14 +131,16 @@ export interface TimerRow {
  *
  * - `pending`: the message is being handled.
  * - `completed`: the message was handled, and its result is retained until `expiresAt`.
- * - `released`: the message ended without being handled, so the key can be used again.
+ * - `failed`: the message took the lock, and then ended with an error such as `DeadLettered`. That error is retained
+ *   until `expiresAt`, unless the dead letter is requeued.
+ * - `released`: the message never took the lock, and ended without a reply, so the key can be used again.
  * - `damaged`: the record cannot be decoded.
  *
  * @stability unstable
  */
 export interface IdempotencyKeyRow {
   readonly idempotencyKey: string
-  readonly state: "pending" | "completed" | "released" | "damaged"
+  readonly state: "pending" | "completed" | "failed" | "released" | "damaged"
   readonly tag: string | undefined
   /** The id of the message that created the record. */
   readonly messageId: string | undefined
@@ -285,7 +287,7 @@ export const listIdempotencyKeys = Effect.fnUntraced(function*(input: Omit<Input
     const ended = record?._tag === "Open" ? undefined : record
     return {
       idempotencyKey: key?.[0] ?? printElement(new Uint8Array(rawKey.subarray(records.prefix.length))),
-      state: record === undefined ? "damaged" : RECORD_STATES[record._tag],
+      state: record === undefined ? "damaged" : hasFailed(record) ? "failed" : RECORD_STATES[record._tag],
       tag: ended && sanitizeText(ended.tag),
       messageId: record?.messageId,
       expiresAt: toOptionalDateTime(ended?.expiryMillis)
