@@ -37,9 +37,9 @@ const start = <A>(
     }
   }
   const end = (key: string, now: number) => {
-    const call = loop.waits.get(key)!
-    loop.unstarted.delete(call)
-    loop.complete(call, now)
+    const task = loop.waits.get(key)!
+    loop.unstarted.delete(task)
+    loop.complete(task, now)
     settle(now)
   }
   const unstarted = () => [...loop.unstarted].map(({ key }) => key)
@@ -66,7 +66,7 @@ describe("the event loop of a workflow", () => {
   })
 
   it("replays the order and the times of its marks, and records nothing new", () => {
-    const body: Parameters<typeof start>[0] = (wait) => both(wait("a", "call"), wait("b", "call"), wait("c", "call"))
+    const body: Parameters<typeof start>[0] = (wait) => both(wait("a", "task"), wait("b", "task"), wait("c", "task"))
     const first = start(body)
     first.end("c", 50)
     // The clock goes back.
@@ -89,20 +89,20 @@ describe("the event loop of a workflow", () => {
     assert.deepStrictEqual(run.exit(), Exit.succeed("slow"))
   })
 
-  it("never fires a cancelled timer or starts a cancelled call, and reports a function that awaits only those", () => {
-    const first = start((wait) => Effect.raceAll([wait("signal"), wait("timer", "timer"), wait("call", "call")]))
+  it("never fires a cancelled timer or starts a cancelled task, and reports a function that awaits only those", () => {
+    const first = start((wait) => Effect.raceAll([wait("signal"), wait("timer", "timer"), wait("task", "task")]))
     first.loop.arrive("signal", { at: 1 })
     first.settle(1)
-    assert.sameMembers(first.cancelled, ["timer", "call"])
-    const changed = start((wait) => both(wait("timer", "timer"), wait("call", "call")), first.loop.takeMarks())
+    assert.sameMembers(first.cancelled, ["timer", "task"])
+    const changed = start((wait) => both(wait("timer", "timer"), wait("task", "task")), first.loop.takeMarks())
     changed.loop.setDeadline("timer", 0)
     changed.settle(100)
     assert.deepStrictEqual([changed.delivered, changed.unstarted(), changed.loop.counts.cancelled], [[], [], 2])
   })
 
-  it("treats a call after a cancelled one of the same name as new", () => {
+  it("treats a task after a cancelled one of the same name as new", () => {
     const body: Parameters<typeof start>[0] = (wait) =>
-      Effect.andThen(Effect.race(wait("pay", "call"), wait("signal")), wait("pay", "call"))
+      Effect.andThen(Effect.race(wait("pay", "task"), wait("signal")), wait("pay", "task"))
     const first = start(body)
     first.loop.arrive("signal", { at: 1 })
     first.settle(1)
@@ -113,7 +113,7 @@ describe("the event loop of a workflow", () => {
   })
 
   it("delivers no event that follows a recorded one which nothing awaits", () => {
-    const run = start((wait) => both(wait("first", "call"), wait("last", "call")), [
+    const run = start((wait) => both(wait("first", "task"), wait("last", "task")), [
       ["first0", 1],
       ["removed0", 2],
       ["last0", 3]
@@ -122,12 +122,12 @@ describe("the event loop of a workflow", () => {
   })
 
   it("shares one event among its waiters, and cancels it only with the last", () => {
-    const run = start((wait) => both(Effect.race(wait("call", "call"), wait("signal")), wait("call", "call")))
+    const run = start((wait) => both(Effect.race(wait("task", "task"), wait("signal")), wait("task", "task")))
     run.loop.arrive("signal", { at: 1 })
     run.settle(1)
-    assert.deepStrictEqual([run.cancelled, run.unstarted()], [[], ["call"]])
-    run.end("call", 2)
-    assert.deepStrictEqual(run.exit(), Exit.succeed(["signal", "call"]))
+    assert.deepStrictEqual([run.cancelled, run.unstarted()], [[], ["task"]])
+    run.end("task", 2)
+    assert.deepStrictEqual(run.exit(), Exit.succeed(["signal", "task"]))
   })
 
   it("tells waits for events from promises and latches", () => {
@@ -139,7 +139,7 @@ describe("the event loop of a workflow", () => {
 
   it("ends every wait of a dropped function, even an uninterruptible one, and adds no mark", () => {
     const run = start((wait) =>
-      Effect.uninterruptible(Effect.andThen(Effect.exit(wait("timer", "timer")), wait("next", "call")))
+      Effect.uninterruptible(Effect.andThen(Effect.exit(wait("timer", "timer")), wait("next", "task")))
     )
     run.drop()
     assert.isTrue(Exit.hasInterrupts(run.exit()!))
@@ -180,17 +180,17 @@ describe("the marks of a workflow's event loop", () => {
     assert.deepStrictEqual(loop.takeMarks(), [["approval0", "awaited"], ["", "sealed", 0]])
   })
 
-  it("leave a single call that has not started unmarked at a suspension, but not one of several", () => {
-    const [single, several] = [start((wait) => wait("a", "call")), start((wait) => both(wait("a", "call"), wait("b")))]
+  it("leave a single task that has not started unmarked at a suspension, but not one of several", () => {
+    const [single, several] = [start((wait) => wait("a", "task")), start((wait) => both(wait("a", "task"), wait("b")))]
     for (const { loop } of [single, several]) loop.seal()
     assert.deepStrictEqual([single, several].map(({ loop }) => [...loop.marks.awaited]), [[], ["a0", "b0"]])
   })
 
-  it("say which waits are open at a commit, except a single call", () => {
+  it("say which waits are open at a commit, except a single task", () => {
     const bodies: Array<Body> = [
-      (wait) => wait("a", "call"),
+      (wait) => wait("a", "task"),
       (wait) => wait("a", "timer"),
-      (wait) => both(wait("a", "call"), wait("b", "call"), wait("interrupt", "manual"))
+      (wait) => both(wait("a", "task"), wait("b", "task"), wait("interrupt", "manual"))
     ]
     const ids = bodies.map((body) => start(body).loop.takeMarks().map(([id]) => id))
     assert.deepStrictEqual(ids, [[], ["a0"], ["a0", "b0"]])
@@ -206,16 +206,16 @@ describe("the marks of a workflow's event loop", () => {
     assert.deepStrictEqual([[...first.loop.marks.awaited], replay.loop.takeMarks()], [["b0"], []])
   })
 
-  it("must be committed before the next call after an event, and only then", () => {
-    const run = start((wait) => Effect.andThen(wait("approval"), wait("pay", "call")))
+  it("must be committed before the next task after an event, and only then", () => {
+    const run = start((wait) => Effect.andThen(wait("approval"), wait("pay", "task")))
     signal(run, "approval")
     assert.isTrue(run.loop.hasNewEvents)
     run.loop.takeMarks()
     assert.isFalse(run.loop.hasNewEvents)
   })
 
-  it("must be committed before a call that every later run has to reach, and only once", () => {
-    const { loop } = start((wait) => wait("charge", "call"))
+  it("must be committed before a task that every later run has to reach, and only once", () => {
+    const { loop } = start((wait) => wait("charge", "task"))
     const beforeStart = () => {
       loop.prepareStart([...loop.unstarted])
       return [loop.hasNewEvents, loop.takeMarks()]
@@ -225,7 +225,7 @@ describe("the marks of a workflow's event loop", () => {
   })
 
   it("give an event one place, also if it is recorded twice or its mark is already stored", () => {
-    const { loop } = start((wait) => both(wait("a", "call"), wait("b", "call")))
+    const { loop } = start((wait) => both(wait("a", "task"), wait("b", "task")))
     const [a, b] = ["a", "b"].map((key) => ({ wait: loop.waits.get(key)!, at: 1 }))
     loop.takeMarks()
     loop.record([a!], 1, loop.markOf(a!.wait, 1))
@@ -250,7 +250,7 @@ describe("the marks of a workflow's event loop", () => {
   })
 
   it("note an event inside an activity once, even if the function has received it", () => {
-    const run = start((wait) => Effect.andThen(wait("approval"), wait("order", "call")))
+    const run = start((wait) => Effect.andThen(wait("approval"), wait("order", "task")))
     signal(run, "approval")
     run.loop.takeMarks()
     for (let count = 0; count < 2; count++) {
@@ -263,7 +263,7 @@ describe("the marks of a workflow's event loop", () => {
   })
 
   it("do not cancel a wait inside an activity, so that the next attempt can await the same event", () => {
-    const run = start((wait) => wait("order", "call"))
+    const run = start((wait) => wait("order", "task"))
     waitInside(run, "approval").interruptUnsafe()
     const inner = waitInside(run, "approval")
     signal(run, "approval")
@@ -271,7 +271,7 @@ describe("the marks of a workflow's event loop", () => {
   })
 
   it("fit a replay, in which the activity that has cancelled a wait for the same event does not run", () => {
-    const body: Body = (wait) => Effect.andThen(wait("order", "call"), wait("approval"))
+    const body: Body = (wait) => Effect.andThen(wait("order", "task"), wait("approval"))
     const first = start(body)
     waitInside(first, "approval").interruptUnsafe()
     first.end("order", 1)
@@ -297,11 +297,11 @@ describe("the marks of a workflow's event loop", () => {
   })
 
   it("store the end of the function once, and only if its finalizers wait", () => {
-    const [ended, waiting] = [start(() => Effect.void), start((wait) => wait("refund", "call"))]
+    const [ended, waiting] = [start(() => Effect.void), start((wait) => wait("refund", "task"))]
     for (const { loop } of [ended, waiting]) loop.end("failed")
     const marks = waiting.loop.takeMarks()
     assert.deepStrictEqual([ended.loop.takeMarks(), marks], [[], [["", "failed", ""]]])
-    const { loop } = start((wait) => wait("refund", "call"), marks)
+    const { loop } = start((wait) => wait("refund", "task"), marks)
     loop.end("failed")
     assert.deepStrictEqual([loop.hasEnded, loop.marks.end, loop.takeMarks()], [true, undefined, []])
   })
@@ -343,8 +343,8 @@ describe("a wait in a workflow's event loop", () => {
     assert.deepStrictEqual(run.delivered, ["first", "early", "timer"])
   })
 
-  it("neither starts its call nor keeps its deadline once it is cancelled", () => {
-    const run = start((wait) => Effect.raceAll([wait("signal"), wait("timer", "timer"), wait("pay", "call")]))
+  it("neither starts its task nor keeps its deadline once it is cancelled", () => {
+    const run = start((wait) => Effect.raceAll([wait("signal"), wait("timer", "timer"), wait("pay", "task")]))
     run.loop.setDeadline("timer", 100)
     signal(run, "signal")
     assert.deepStrictEqual([run.unstarted(), run.loop.nextDeadline], [[], Infinity])
@@ -363,7 +363,7 @@ describe("a wait in a workflow's event loop", () => {
   })
 
   it("counts as the function's latest event only if the function has awaited it", () => {
-    const run = start((wait) => Effect.andThen(wait("approval"), wait("order", "call")))
+    const run = start((wait) => Effect.andThen(wait("approval"), wait("order", "task")))
     signal(run, "approval")
     // An operation that an activity stages names no activity.
     Effect.runFork(run.loop.wait("staged", { kind: "signal", isOrdered: false }))
@@ -372,14 +372,14 @@ describe("a wait in a workflow's event loop", () => {
   })
 
   it("is cancelled by a drop, after which nothing is noted", () => {
-    const run = start((wait) => Effect.uninterruptible(wait("charge", "call")))
+    const run = start((wait) => Effect.uninterruptible(wait("charge", "task")))
     run.drop()
     run.loop.note("compensations")
     assert.deepStrictEqual([run.cancelled, run.loop.takeMarks()], [["charge"], []])
   })
 
   it("ends with interruption if it opens in a task that was queued at the drop", () => {
-    const run = start((wait) => Effect.all([wait("first"), Effect.yieldNow, wait("pay", "call")]))
+    const run = start((wait) => Effect.all([wait("first"), Effect.yieldNow, wait("pay", "task")]))
     run.loop.arrive("first", { at: 1 })
     run.loop.record([run.loop.nextArrival(1)!], 1)
     run.loop.deliver()

@@ -78,7 +78,7 @@ inline free(i) {
 #define REJECT(i, reads) commits[i].state = (commits[i].state == SENT && (reads(i)) -> 0 : commits[i].state)
 #define WRITE(reads) REJECT(0, reads); REJECT(1, reads); REJECT(LATE, reads)
 
-/* The read conflicts: `workflows/run/lease.ts` (commit), `workflows/run/history.ts` (#readInbox), `workflows/run/calls.ts` (transact). */
+/* The read conflicts: `workflows/run/lease.ts` (commit), `workflows/run/history.ts` (#readInbox), `workflows/run/tasks.ts` (transact). */
 #ifdef WITHOUT_LEASE_CHECK
 #define JOB_ROW(i) false
 #else
@@ -146,7 +146,7 @@ attempt:
       commits[LATE].state = 0
 #endif
       isInDoubt[me] = false; goto attempt
-    :: isInDoubt[me] && kind == CHARGE -> /* The activity cancels its call and repeats it: `workflows/run/lease.ts` (blockLateCommit). */
+    :: isInDoubt[me] && kind == CHARGE -> /* The activity cancels its task and repeats it: `workflows/run/lease.ts` (blockLateCommit). */
 #ifndef WITHOUT_LATE_COMMIT_BLOCK
       if :: owner == me -> WRITE(JOB_ROW) :: else fi
 #endif
@@ -169,7 +169,7 @@ attempt:
     c.found = (kind == LOAD -> history : c.news); c.sawInterrupt = isInterrupted
     c.sawDeadline = isPastDeadline && !((known | c.found) & RACE)
     if
-    :: kind == CHARGE -> /* `workflows/run/calls.ts` (transact). A body that fails writes nothing. */
+    :: kind == CHARGE -> /* `workflows/run/tasks.ts` (transact). A body that fails writes nothing. */
 #ifndef WITHOUT_STEP_READ
       c.found = c.found | history & STEP
 #endif
@@ -208,7 +208,7 @@ reply:
     sawDeadline = isPastDeadline
 #endif
     isInDoubt[me] = false; free(slot); slot = 0; latestWrites = 0
-    /* `workflows/run/driver.ts` (iterate, #goBeyondHistory, #startCalls, #wait) */
+    /* `workflows/run/driver.ts` (iterate, #goBeyondHistory, #startTasks, #wait) */
     if
     :: kind == SUSPEND -> sawDeadline = false; goto end /* `workflows/worker/runCache.ts` (add) */
     :: kind == FINISH -> goto abandon

@@ -37,7 +37,7 @@ export const recordOffer = (
   offer: Effect.Effect<string, PersistedQueueError>,
   { isResumed } = { isResumed: false }
 ) => {
-  const { address, calls, history, loop, owner, services } = frame.run
+  const { address, tasks, history, loop, owner, services } = frame.run
   const subject = { address, name: `the offer to "${queue}"` }
   const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
   const exit = Effect.flatMap(Effect.exit(offer), (exit) => Exits.encodeExit(subject, OFFER_SCHEMAS, exit))
@@ -51,7 +51,7 @@ export const recordOffer = (
   const warning = `${name} cannot be repeated. If the element's job was removed, the execution keeps waiting. ` +
     "Fix the cause, and run `workflows resume`"
   const offerAgain = Effect.catchDefect(offer, (defect) => logWarning(warning, Cause.die(defect)))
-  return calls.perform(frame.call, path, Exits.orDefectExit(exit)).pipe(
+  return tasks.perform(frame.task, path, Exits.orDefectExit(exit)).pipe(
     Effect.tap(
       mustOfferAgain ? services.outside(retryUntilSuccess({ component: "jobs", name }, offerAgain)) : Effect.void
     ),
@@ -87,7 +87,7 @@ export const recordOffers = (
             // An operator's retry must know which activity, if any, has offered the element.
             if (options.name.startsWith(DURABLE_QUEUE_PREFIX)) noteStart(frame, `offer/${options.name}/${settings?.id}`)
             // Inside an activity, the activity's own recorded result keeps a replay from repeating the offer.
-            if (frame.call !== undefined) return offer
+            if (frame.task !== undefined) return offer
             const checked = Effect.catchTag(offer, "SchemaError", Effect.die) as Effect.Effect<string, never>
             return recordOffer(frame, options.name, settings?.id ?? "", checked, { isResumed })
           })

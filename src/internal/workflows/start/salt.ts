@@ -20,8 +20,8 @@ import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { identitiesOf, SideEffectIdentities } from "../../store/transaction/identities.ts"
-import type { Call } from "../run/calls.ts"
 import { CurrentFrame } from "../run/runState.ts"
+import type { Task } from "../run/tasks.ts"
 import { type Address, toAddressKey } from "../storage/layout.ts"
 
 /** Describes the start of an execution. `encoded` is the stored form of `payload`. */
@@ -35,16 +35,16 @@ export const describeStart = (
   payload: () => canonicalPayload(workflow.payloadSchema, encoded, () => payload)
 })
 
-const sourcesByActivity = sharedWeakMap<Call, IdentitySource>("workflowCallIdentities")
+const sourcesByActivity = sharedWeakMap<Task, IdentitySource>("workflowTaskIdentities")
 
 /** Returns the `IdentitySource` of the activity, job's handler, locked handler or action that a fiber runs, if any. */
 const sideEffectIdentities = (context: Context.Context<never>): IdentitySource | undefined => {
-  // `call` is set if the fiber runs an activity of a workflow.
-  const { call, run } = Context.get(context, CurrentFrame) ?? {}
-  if (call === undefined || run === undefined) return Context.get(context, SideEffectIdentities)
+  // `task` is set if the fiber runs an activity of a workflow.
+  const { task, run } = Context.get(context, CurrentFrame) ?? {}
+  if (task === undefined || run === undefined) return Context.get(context, SideEffectIdentities)
   const { id, workflow } = run.address
-  const make = () => new IdentitySource(run.salt, JSON.stringify([workflow, id, call.wait.key]))
-  return getOrCreate(sourcesByActivity, call, make)
+  const make = () => new IdentitySource(run.salt, JSON.stringify([workflow, id, task.wait.key]))
+  return getOrCreate(sourcesByActivity, task, make)
 }
 
 /** One side effect can start executions in several tenants. */
