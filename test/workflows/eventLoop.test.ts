@@ -303,7 +303,7 @@ describe("the marks of a workflow's event loop", () => {
     assert.deepStrictEqual([ended.loop.takeMarks(), marks], [[], [["", "failed", ""]]])
     const { loop } = start((wait) => wait("refund", "task"), marks)
     loop.end("failed")
-    assert.deepStrictEqual([loop.hasEnded, loop.marks.end, loop.takeMarks()], [true, undefined, []])
+    assert.deepStrictEqual([loop.hasFunctionEnded, loop.marks.end, loop.takeMarks()], [true, undefined, []])
   })
 
   it("discard an open wait that a replay was allowed to leave out", () => {
