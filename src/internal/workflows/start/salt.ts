@@ -21,7 +21,7 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { identitiesOf, SideEffectIdentities } from "../../store/transaction/identities.ts"
 import { CurrentFrame } from "../run/runState.ts"
-import type { Task } from "../run/tasks.ts"
+import type { Task } from "../run/task.ts"
 import { type Address, toAddressKey } from "../storage/layout.ts"
 
 /** Describes the start of an execution. `encoded` is the stored form of `payload`. */
