@@ -93,11 +93,11 @@ inline free(i) {
 #define STEP_ROW(i) commits[i].kind == CHARGE && (c.writes & STEP)
 #define MARKER(i) isInDoubt[c.sender] && commits[i].sender == c.sender
 
-/* `workflows/storage/signals.ts` (setJob). It ends the lease. */
+/* `executions/signals.ts` (setJob). It ends the lease. */
 inline setJob(target) { job = target; owner = NO_WORKER; WRITE(JOB_ROW) }
 inline setStatus(target) { status = target; WRITE(STATE_ROW) }
 
-/* `workflows/storage/signals.ts` (markRunning), `workflows/storage/stateMachine.ts` (suspend, finish), `workflows/run/history.ts` (#begin) */
+/* `executions/signals.ts` (markRunning), `workflows/storage/stateMachine.ts` (suspend, finish), `workflows/run/history.ts` (#begin) */
 inline apply() {
   c.state = APPLIED
   assert(!(c.writes & history & CHARGED) && (c.kind == DECLINE || status != FINISHED))
@@ -227,7 +227,7 @@ abandon:
   }
 }
 
-/* `workflows/storage/signals.ts` (writeOnce, addToInbox, wake), `workflows/storage/stateMachine.ts` (interrupt). Its reads all conflict, so a transaction is one step. */
+/* `executions/signals.ts` (writeOnce, addToInbox, wake), `workflows/storage/stateMachine.ts` (interrupt). Its reads all conflict, so a transaction is one step. */
 active proctype client() {
   byte signal
   mtype seen

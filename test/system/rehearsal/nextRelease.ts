@@ -37,7 +37,7 @@ export const NEXT_RELEASE: ReadonlyArray<Patch> = [
   },
   insertAfter("jobs/storage/row.ts", "const optional: Array<unknown> = [", `"added", ${mark}`),
   insertAfter("jobs/storage/row.ts", "    encodeOptionalFields(row)", `, ...isPlaceholder(row.order) ? [] : [${mark}]`),
-  insertAfter("workflows/storage/signals.ts", "revision: (before?.revision ?? 0) + 1", `, added: ${mark}`),
+  insertAfter("executions/signals.ts", "revision: (before?.revision ?? 0) + 1", `, added: ${mark}`),
 
   // New tables: of the tenant, of each server, and of each execution.
   insertAfter(
@@ -46,7 +46,7 @@ export const NEXT_RELEASE: ReadonlyArray<Patch> = [
     `; ${setAdded("[...tx.prefix, 0x15, 1]")}; ${setAdded("keys.prefix")}`
   ),
   insertAfter(
-    "workflows/storage/signals.ts",
+    "executions/signals.ts",
     "tx.set(key, packValue(after))",
     `; ${setAdded("keyOf(tx, address, \"history\")")}`
   )

@@ -7,9 +7,9 @@
  * step for each attempt that has ended (`activities/requests.ts`). A request that was never sent has neither.
  */
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
+import { fitToKey } from "../../executions/fitToKey.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
-import { fitToKey } from "../definition/fitToKey.ts"
 import { toFunctionKey } from "../run/idempotencyKeys.ts"
 import { firstAttemptOf } from "../storage/firstAttempts.ts"
 import * as Layout from "../storage/layout.ts"

@@ -9,9 +9,9 @@
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { fitToKey } from "../../executions/fitToKey.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
-import { fitToKey } from "../definition/fitToKey.ts"
 import * as Layout from "./layout.ts"
 
 /** Returns the event key of the ending that waits for `work`. */

@@ -9,7 +9,7 @@
  * 2. Only an operator starts the time again: with a forced `resume` for an activity that has stopped the execution because
  *    its time is over, and with a forced retry for a request without an answer.
  */
-import { fitToKey } from "../definition/fitToKey.ts"
+import { fitToKey } from "../../executions/fitToKey.ts"
 import { type Entry, type Path } from "./layout.ts"
 
 /** The time after its first attempt for which an activity may be repeated. It is half of what providers usually allow. */

@@ -3,8 +3,8 @@
  * looks for the request earlier may find nothing. The tools say how long to wait, and do not have the workflow's code.
  */
 import * as Effect from "effect/Effect"
+import { fitToKey } from "../../executions/fitToKey.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { fitToKey } from "../definition/fitToKey.ts"
 import * as Layout from "./layout.ts"
 
 export const DEFAULT_SETTLE_MILLIS = 300_000

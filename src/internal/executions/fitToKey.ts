@@ -1,6 +1,6 @@
 /** An application can give any string as an id or as the name of a step, but a key of the store has a size limit. */
 import { hash } from "node:crypto"
-import type * as Tuple from "../../../Tuple.ts"
+import type * as Tuple from "../../Tuple.ts"
 
 /** Maximum length of a name in a key, in UTF-16 code units. */
 const MAX_NAME_LENGTH = 1_000

@@ -5,8 +5,8 @@
  *
  * Timers are not here, because their deadline, a `"clock"` entry, says what they are.
  */
-import { formatElement } from "../../base/diagnostics/formatElement.ts"
-import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
+import { formatElement } from "../base/diagnostics/formatElement.ts"
+import { DURABLE_QUEUE_PREFIX } from "../base/platform/effectInternals.ts"
 
 export interface ReservedDeferred {
   /** Begins the stored name of each deferred of this kind. */

@@ -7,11 +7,11 @@
  * That type's own counters cannot serve: a job does not say how its execution ended, and a suspended one may have none.
  */
 import * as Effect from "effect/Effect"
-import { JobType } from "../../jobs/definition/layout.ts"
-import type { JobScope } from "../../jobs/definition/model.ts"
-import * as Key from "../../store/table/key.ts"
-import * as Table from "../../store/table/table.ts"
-import * as Value from "../../store/table/value.ts"
+import { JobType } from "../jobs/definition/layout.ts"
+import type { JobScope } from "../jobs/definition/model.ts"
+import * as Key from "../store/table/key.ts"
+import * as Table from "../store/table/table.ts"
+import * as Value from "../store/table/value.ts"
 import { type State, STATUSES } from "./layout.ts"
 
 type Status = State["status"]

@@ -6,8 +6,8 @@
  * the start times of the executions that it has removed (_retired_) in this millisecond, and adds a fraction to the
  * next.
  */
-import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { memoizeAcrossCopies } from "../base/platform/acrossCopies.ts"
+import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import { type Address, toAddressKey } from "./layout.ts"
 
 /** A fraction of a millisecond that a floating-point time can still represent. */
