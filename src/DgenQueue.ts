@@ -233,7 +233,8 @@ export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, 
  * Moves a dead letter to the end of the queue and resets its delivery attempts. Use it after fixing the cause of the
  * failure. Fails with `NameNotFound`.
  *
- * Check a call first: its caller may have given up or sent it again, and a locked handler may have acted.
+ * Check a call first: its caller may have given up or sent it again, and a locked handler may have acted. If the dead letter
+ * has kept its idempotency key, a retry with that key now waits for the message's reply.
  *
  * **Example** (Requeuing a message after fixing its handler)
  *

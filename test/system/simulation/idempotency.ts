@@ -53,6 +53,8 @@ export interface Observations {
   readonly replies: Map<string, Set<string>>
   /** Idempotency keys of acknowledged casts. */
   readonly acknowledged: Set<string>
+  /** For each idempotency key, the first message whose locked handler has run. No other message may follow it. */
+  readonly lockedBy: Map<string, string>
   readonly runs: Array<Check.DurableRun>
   /** Durable actions that have succeeded at least once. */
   readonly done: Set<string>
@@ -62,6 +64,7 @@ export interface Observations {
 export const makeObservations = (): Observations => ({
   replies: new Map(),
   acknowledged: new Set(),
+  lockedBy: new Map(),
   runs: [],
   done: new Set(),
   problems: new Set()
@@ -134,6 +137,9 @@ const makeSideEffectHandlers = (definition: typeof Account, observed: Observatio
     }),
     definition.layerLocked({
       Work: Effect.fnUntraced(function*(key, _state, { id, tuid }) {
+        if (observed.lockedBy.getOrInsert(key, id) !== id) {
+          observed.problems.add(`two messages took the lock for ${key}`)
+        }
         yield* Effect.sleep((yield* Random.next) * 2_000)
         return DgenServer.update((fresh: State) =>
           Effect.map(

@@ -6,7 +6,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
-import { Records } from "../../../server/storage/idempotency/records.ts"
+import { hasFailed, Records } from "../../../server/storage/idempotency/records.ts"
 import type * as Input from "../../admin/operation/input.ts"
 import { readManifest } from "../../admin/operation/nameLookup.ts"
 import { runTransaction } from "../../admin/operation/scan.ts"
@@ -70,7 +70,7 @@ export type CastReceipt = Effect.Success<ReturnType<typeof readReceipt>>
 const readReceipt = ({ definition: name, tuid }: Input.Server, idempotencyKey: string) =>
   Effect.map(
     runTransaction((tx) => Records.of(serverKeysFor(tx, { name, tuid })).get(tx, [idempotencyKey], "snapshot")),
-    (record) => ({ expiresAt: record?._tag === "Done" ? record.expiryMillis : undefined })
+    (record) => ({ expiresAt: record?._tag === "Done" && !hasFailed(record) ? record.expiryMillis : undefined })
   )
 
 /** The keys that the page gives its casts. */
