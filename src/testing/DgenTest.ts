@@ -20,7 +20,7 @@ import type { BackendError } from "../BackendError.ts"
 import { InvalidOption } from "../internal/base/diagnostics/invalidOption.ts"
 import * as Options from "../internal/base/options/options.ts"
 import { throwIfUnknownOption } from "../internal/base/options/unknownOptions.ts"
-import { observeDraws } from "../internal/base/runtime/randomDraws.ts"
+import { observeRandomDraws } from "../internal/base/runtime/randomDraws.ts"
 import { getIdleChecks, IDLE_ROUNDS, sleepLive } from "../internal/store/tenant/idleChecks.ts"
 import { CurrentTenant, type TenantRuntime } from "../internal/store/tenant/service.ts"
 import { observeWrites } from "../internal/store/transaction/storeWaits.ts"
@@ -29,7 +29,7 @@ import * as MemoryBackend from "../MemoryBackend.ts"
 import * as Tenant from "../Tenant.ts"
 
 // Some libraries keep `crypto.randomUUID` when they load. A test notices their ids in a workflow only if that is a wrapper.
-observeDraws()
+observeRandomDraws()
 
 /**
  * Options of `layer`.

@@ -37,12 +37,15 @@ export const detailAfter = (time: Duration.Input, n = 1) => Effect.andThen(TestC
 
 export const statusAfter = (time: Duration.Input, n = 1) => Effect.map(detailAfter(time, n), ({ status }) => status)
 
-/** Starts an execution as release 0.1 does. No process may run `Flow` yet. */
-export const startAsFirstRelease = Effect.gen(function*() {
+/** Starts an execution as an earlier release does, which stores these `rules`. No process may run `Flow` yet. */
+export const startWithRules = Effect.fnUntraced(function*(rules?: number) {
   const address = { workflow: "Flow", id: yield* start() }
   yield* Tenant.transact(Effect.gen(function*() {
     const tx = yield* CurrentAttempt
     const { rules: _, ...entry } = (yield* readEntry(tx, address, "history", ["payload"]))!
-    writeEntry(tx, keyOf(tx, address, "history", ["payload"]), entry)
+    writeEntry(tx, keyOf(tx, address, "history", ["payload"]), rules === undefined ? entry : { ...entry, rules })
   }))
 })
+
+/** Starts an execution as release 0.1 does. */
+export const startAsFirstRelease = startWithRules()

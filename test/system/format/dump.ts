@@ -100,6 +100,8 @@ const VARIABLE_PARTS = [
   ["text", "(%02problem%00.*\t%02\\w+%00%02).*?(?=%00)"],
   ["text", "(%02unloadable%00.*%A5error).*(?=%ABfirstMillis)"],
   ["text", "(%A7problem%8.%A4kind.*?%A7message).*"],
+  // The version of the rules of workflows, which any release may raise.
+  ["rules", "(%A5rules)%0[2-9]"],
   // The slot of a commit marker, and the id of a probe.
   ["number", `(%02commit%00)(?:%14|%15${BYTE})`],
   ["random", "(^%15%01%02p%00%01).*(?=%00%02probe)"]

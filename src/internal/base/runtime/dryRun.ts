@@ -44,6 +44,11 @@ export class Registry<A> {
     return [...dryRun.registered.get(this.#keyOf(name)) ?? []] as Array<A>
   }
 
+  /** Returns all components of this kind that a dry run has registered. */
+  list(dryRun: DryRun): ReadonlyArray<A> {
+    return [...dryRun.registered].flatMap(([key, all]) => key.startsWith(`${this.#kind} `) ? [...all] as Array<A> : [])
+  }
+
   #keyOf(name: Tuple.Element): string {
     return `${this.#kind} ${formatElement(name)}`
   }

@@ -12,6 +12,7 @@ import type * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import * as Scheduler from "effect/Scheduler"
 import type * as Workflow from "effect/workflow/Workflow"
+import { unreported } from "../../base/runtime/draws.ts"
 import { sleepUntil } from "../../base/time/clock.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
@@ -92,7 +93,8 @@ export abstract class RunCore {
 
   /** The real time. The function sees `loop.timeMillis` instead, the time of its latest event. */
   get now(): number {
-    return storeTimeMillis(this.owner.tenant.backend, this.clock)
+    // The application's own `Clock` may call `Date.now()`, and that is no mistake of the function.
+    return unreported(() => storeTimeMillis(this.owner.tenant.backend, this.clock))
   }
 
   /** Whether the function has ended or has been interrupted, so that only finalizers run. */
