@@ -37,7 +37,7 @@ export const recordOffer = (
   offer: Effect.Effect<string, PersistedQueueError>,
   { isResumed } = { isResumed: false }
 ) => {
-  const { address, tasks, history, loop, owner, services } = frame.run
+  const { address, tasks, history, loop, owner, services, watchers } = frame.run
   const subject = { address, name: `the offer to "${queue}"` }
   const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
   const exit = Effect.flatMap(Effect.exit(offer), (exit) => Exits.encodeExit(subject, OFFER_SCHEMAS, exit))
@@ -51,7 +51,8 @@ export const recordOffer = (
   const warning = `${name} cannot be repeated. If the element's job was removed, the execution keeps waiting. ` +
     "Fix the cause, and run `workflows resume`"
   const offerAgain = Effect.catchDefect(offer, (defect) => logWarning(warning, Cause.die(defect)))
-  return tasks.perform(frame.task, path, Exits.orDefectExit(exit)).pipe(
+  const begin = Effect.withFiber((fiber) => Effect.succeed(watchers.onStepBegin({ fiber, task: frame.task })))
+  return Effect.andThen(begin, tasks.perform(frame.task, path, Exits.orDefectExit(exit))).pipe(
     Effect.tap(
       mustOfferAgain ? services.outside(retryUntilSuccess({ component: "jobs", name }, offerAgain)) : Effect.void
     ),
@@ -72,7 +73,7 @@ export const recordOffers = (
       Effect.map(factory.make(options), (queue) => ({
         ...queue,
         offer: (value, settings) =>
-          withFrame((frame) => {
+          withFrame((frame, fiber) => {
             // Outside a workflow, there is nothing to record.
             if (frame === undefined) return queue.offer(value, settings)
             const subject = { address: frame.run.address, name: `the offer to "${options.name}"` }
@@ -86,6 +87,7 @@ export const recordOffers = (
             )
             // An operator's retry must know which activity, if any, has offered the element.
             if (options.name.startsWith(DURABLE_QUEUE_PREFIX)) noteStart(frame, `offer/${options.name}/${settings?.id}`)
+            if (frame.task !== undefined) frame.run.watchers.onStepBegin({ fiber, task: frame.task })
             // Inside an activity, the activity's own recorded result keeps a replay from repeating the offer.
             if (frame.task !== undefined) return offer
             const checked = Effect.catchTag(offer, "SchemaError", Effect.die) as Effect.Effect<string, never>
