@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Equal, Hash, Schema } from "effect"
 import { isDeepStrictEqual } from "node:util"
+import { vi } from "vitest"
 import { copyData } from "../../../src/internal/server/state/containers.ts"
 import { freezeDeep } from "../../../src/internal/server/state/freeze.ts"
 import { copyState, copyStateLazily } from "../../../src/internal/server/state/sharing.ts"
@@ -78,4 +79,14 @@ describe("a copy of a state", () => {
       }
     }, { arbitrary: { runs: byTier({ quick: 15, full: 200 }) } })
   }
+})
+
+it("a view's copy of a list records nothing for each item", () => {
+  const state = freezeDeep({ payees: Array.from({ length: 100 }, (_, code) => ({ iban: "DE", bank: { code } })) })
+  const copy = copyStateLazily(Schema.Struct({ payees: Schema.Array(Payee) }), state) as typeof state
+  const set = vi.spyOn(Map.prototype, "set")
+  const { payees } = copy
+  const entryCount = set.mock.calls.length
+  set.mockRestore()
+  assert.deepStrictEqual([payees, Object.isFrozen(payees[0]!.bank), entryCount], [state.payees, false, 0])
 })
