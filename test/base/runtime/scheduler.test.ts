@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { systemClock } from "../../../src/internal/base/platform/effectInternals.ts"
-import { WorkScheduler } from "../../../src/internal/base/scheduling/scheduler.ts"
+import { AttemptSlices, WorkScheduler } from "../../../src/internal/base/scheduling/scheduler.ts"
 import { byClass, type SharedClass, SHARES } from "../../../src/internal/base/scheduling/workClass.ts"
 
 class EventLoop {
@@ -10,6 +10,7 @@ class EventLoop {
   /** The computing time of each class. */
   used = byClass(() => 0)
   #tasks: Array<() => void> = []
+  #responses: Array<{ readonly sentMillis: number; readonly deliver: () => void }> = []
   readonly scheduler = new WorkScheduler({
     clock: systemClock,
     nowMillis: () => this.millis,
@@ -27,11 +28,17 @@ class EventLoop {
     for (let index = 0; index < count; index++) Effect.runFork(Effect.andThen(this.scheduler.next(workClass), compute))
   }
 
+  /** A read of a remote store. The driver sends it in the next iteration, and its response takes a moment. */
+  readonly read: Effect.Effect<void> = Effect.callback((resume) => {
+    this.#tasks.push(() => this.#responses.push({ sentMillis: this.millis, deliver: () => resume(Effect.void) }))
+  })
+
   /** Runs iterations for `millis`, and returns what each class has used meanwhile. An idle iteration takes a millisecond. */
   run(millis: number): Record<SharedClass, number> {
     this.used = byClass(() => 0)
     for (const endMillis = this.millis + millis; this.millis < endMillis;) {
       const startMillis = this.millis
+      while ((this.#responses[0]?.sentMillis ?? Infinity) < startMillis) this.#responses.shift()!.deliver()
       for (const task of this.#tasks.splice(0)) task()
       if (this.millis === startMillis) this.millis++
     }
@@ -82,4 +89,16 @@ it("code that resumes after a read waits neither for a rest nor behind a backlog
   const resumed = Effect.runFork(loop.scheduler.waitToResume()!)
   assert.strictEqual(loop.run(1).background, 0)
   assert.isDefined(resumed.pollUnsafe())
+})
+
+it("each read of a transaction waits for one long handler, and the handlers keep their time", () => {
+  const loop = new EventLoop()
+  const slices = new AttemptSlices(loop.scheduler)
+  let readCount = 0
+  loop.add("call", 200, 20)
+  const read = Effect.andThen(loop.read, () => slices.waitToResume() ?? Effect.void)
+  Effect.runFork(Effect.forever(Effect.map(read, () => readCount++), { disableYield: true }))
+  const handlerCount = loop.run(2_200).call / 20
+  assert.isAtLeast(handlerCount, 99)
+  assert.isAtLeast(readCount, 0.9 * handlerCount)
 })
