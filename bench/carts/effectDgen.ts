@@ -11,10 +11,12 @@ interface Variant {
   readonly initial: CartState
   /** The timeout of a call, in milliseconds. */
   readonly timeout?: number
+  /** What the caller does after each answered call. */
+  readonly afterCall?: Effect.Effect<void> | undefined
   readonly retentions?: { readonly idempotencyRetention: number; readonly eventRetention: number }
 }
 
-export const defineCarts = ({ initial, retentions, timeout }: Variant) => {
+export const defineCarts = ({ afterCall, initial, retentions, timeout }: Variant) => {
   class Cart extends DgenServer.Service<Cart>()("Cart", {
     hosted: true,
     state: Schema.Struct({
@@ -41,6 +43,7 @@ export const defineCarts = ({ initial, retentions, timeout }: Variant) => {
   const addTo = Effect.fnUntraced(function*(cart: number, id: string) {
     const client = yield* Cart.client({ tuid: [cart] })
     yield* client.call("Add", { id }, { idempotencyKey: id, timeout })
+    if (afterCall !== undefined) yield* afterCall
   })
 
   const countAdded = Effect.fnUntraced(function*(cart: number) {

@@ -1,12 +1,16 @@
 /** Each round measures the capacity of the carts, then offers more than that, and then less. Each part lasts `--seconds`. */
 import { CALLERS, CARTS, REPLICAS } from "../carts/cart.ts"
-import { type Benchmark, type Contender, EFFECT_DGEN, type Round } from "../support/benchmark.ts"
+import { type Benchmark, EFFECT_DGEN, type Environment, type Round, type Running } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
+import { newSqliteUrl } from "../support/sql.ts"
 import { percentile, sum } from "../support/statistics.ts"
 import type { OpenTally } from "./effectDgen.ts"
 
 /** The load of each phase, as a multiple of the capacity. */
 export const LOADS = [2, 0.7]
+
+/** The time for which a caller computes after each call, in the case `render`. */
+const RENDER_MILLIS = 5
 
 /** The first three are calls per second. */
 export interface Period {
@@ -35,12 +39,12 @@ const summarize = (tallies: ReadonlyArray<OpenTally>, from: number, length: numb
   }
 }
 
-const start: Contender["start"] = async (environment) => {
-  const settings = { carts: CARTS, callers: CALLERS / REPLICAS }
-  const carts = await startProcesses(environment, import.meta.resolve("./effectDgen.ts"), settings, REPLICAS)
+const start = async (environment: Environment, processes: number, renderMillis?: number): Promise<Running> => {
+  const settings = { carts: CARTS, callers: CALLERS / processes, renderMillis }
+  const carts = await startProcesses(environment, import.meta.resolve("./effectDgen.ts"), settings, processes)
   const measure = async (seconds: number): Promise<OverloadRound> => {
     const capacity = await carts.measure(seconds)
-    const rates = LOADS.flatMap((load) => Array<number>(seconds).fill(load * capacity.rate / REPLICAS))
+    const rates = LOADS.flatMap((load) => Array<number>(seconds).fill(load * capacity.rate / processes))
     process.stderr.write("spike and recovery, after a capacity of ")
     const tallies = await carts.runAll<OpenTally>("openLoop", rates, rates.length)
     return {
@@ -53,9 +57,23 @@ const start: Contender["start"] = async (environment) => {
   return { ...carts, measure }
 }
 
+/** The calls themselves stay fast on SQLite, so only the callers' work shows the overload. */
+const startRendering = (environment: Environment): Promise<Running> =>
+  start({ ...environment, url: newSqliteUrl(environment.folder), postmaster: undefined }, 1, RENDER_MILLIS)
+
 export const overload: Benchmark = {
   about: "The carts at twice their capacity, and their recovery",
   packages: [],
   defaults: { rounds: 1, seconds: 10 },
-  cases: [{ id: "spike", title: "Overload", warmUpSeconds: 20, contenders: [{ ...EFFECT_DGEN, start }] }]
+  cases: [{
+    id: "spike",
+    title: "Overload",
+    warmUpSeconds: 20,
+    contenders: [{ ...EFFECT_DGEN, start: (environment) => start(environment, REPLICAS) }]
+  }, {
+    id: "render",
+    title: `Overload on SQLite, with ${RENDER_MILLIS} ms of work after each call`,
+    warmUpSeconds: 10,
+    contenders: [{ ...EFFECT_DGEN, start: startRendering }]
+  }]
 }

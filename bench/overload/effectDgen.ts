@@ -1,7 +1,8 @@
 /** The carts, with calls that arrive at a fixed rate, however slowly they are answered. */
+import { Effect } from "effect"
 import { DgenServer } from "effect-dgen"
 import { setTimeout as sleep } from "node:timers/promises"
-import type { Settings } from "../carts/cart.ts"
+import { EMPTY_CART, type Settings } from "../carts/cart.ts"
 import * as Carts from "../carts/effectDgen.ts"
 
 /** The answers count for the second in which they arrive, and the rest for the second in which the call was due. */
@@ -53,7 +54,15 @@ const openLoop = async (call: () => Promise<void>, rates: ReadonlyArray<number>)
   return tally
 }
 
-export const start = async (settings: Settings) => {
-  const carts = await Carts.start(settings)
+/** Keeps the CPU busy, as rendering a page does. */
+const render = (millis: number) =>
+  Effect.sync(() => {
+    const endMillis = performance.now() + millis
+    while (performance.now() < endMillis);
+  })
+
+export const start = async ({ renderMillis, ...settings }: Settings & { readonly renderMillis?: number }) => {
+  const afterCall = renderMillis === undefined ? undefined : render(renderMillis)
+  const carts = await Carts.defineCarts({ initial: EMPTY_CART, afterCall }).start(settings)
   return { ...carts, openLoop: (rates: ReadonlyArray<number>) => openLoop(carts.add, rates) }
 }

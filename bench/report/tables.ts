@@ -115,11 +115,10 @@ const lockTable = ({ cases }: Results<LockRound>): string =>
     )
   )
 
-const overloadTable = ({ cases }: Results<OverloadRound>): string => {
-  const row = cases[0]!.rows[0]!
+const overloadTable = (heading: string, row: Row<OverloadRound>): string => {
   const columns: ReadonlyArray<keyof Period> = ["answered", "rejected", "p50Millis", "p99Millis"]
   return table(
-    [withProblems("Load", row), "Answered per second", "Rejected per second", "p50, ms", "p99, ms"],
+    [withProblems(heading, row), "Answered per second", "Rejected per second", "p50, ms", "p99, ms"],
     [
       ["Capacity", spread(ratesOf(row)), "–", "–", spread(row.rounds.map((round) => round.p99Millis))],
       ...LOADS.map((load, phase) => [
@@ -129,6 +128,9 @@ const overloadTable = ({ cases }: Results<OverloadRound>): string => {
     ]
   )
 }
+
+const overloadTables = ({ cases }: Results<OverloadRound>): string =>
+  cases.map(({ rows, title }, index) => overloadTable(index === 0 ? "Load" : title, rows[0]!)).join("\n\n")
 
 const idleTable = ({ cases }: Results<IdleRound>): string => {
   const row = cases[0]!.rows[0]!
@@ -335,7 +337,7 @@ export const TABLES = {
   tpcb: rateTables,
   everyday: everydayTable,
   steadyState: steadyTables,
-  overload: overloadTable,
+  overload: overloadTables,
   commitLock: lockTable,
   idle: idleTable,
   tenants: tenantsTable,
