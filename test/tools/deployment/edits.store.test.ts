@@ -22,8 +22,19 @@ const EDITS: ReadonlyArray<readonly [ReadonlyArray<Edit>, string, ...Array<strin
   [["require a field in job", "require a field in batch job"], "added", "1 job mails", "1 job rows"],
   [["require a field in element"], "added", `1 job ${ELEMENTS}`],
   [["require a field in result"], "added", "3 execution Order"],
-  [["rename a field in started state"], `the state has the stored field "n"`, "1 ignoredField Stock"],
-  [["rename a field in payload"], `"Remind" has the stored field "n"`, "2 ignoredField Cart", "4 ignoredField Cart"],
+  [
+    ["rename a field in started state"],
+    `the state has the stored field "n"`,
+    "1 ignoredField Stock",
+    "1 replacedField Stock"
+  ],
+  [
+    ["rename a field in payload"],
+    `"Remind" has the stored field "n"`,
+    "1 replacedField Cart",
+    "2 ignoredField Cart",
+    "4 ignoredField Cart"
+  ],
   [["rename a field in event"], `version 1 has the stored field "n"`, "3 ignoredField Cart"],
   [["rename a field in action"], `"Notify" has the stored field "n"`, "2 ignoredField Cart"],
   [["rename a field in job", "rename a field in batch job"], `"n"`, "1 ignoredField mails", "1 ignoredField rows"],

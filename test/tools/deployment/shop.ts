@@ -39,7 +39,7 @@ export const makeShop = (...edits: ReadonlyArray<Edit>) => {
   const named = <const N extends Name>(name: N) => (has(`rename ${name}`) ? `${name}New` : name) as N
   const shape = (what: Shape) => {
     if (has(`rename a field in ${what}`)) return Renamed as never
-    return has(`require a field in ${what}`) ? Schema.Struct({ n: Schema.Int, added: Schema.String }) as never : Value
+    return has(`require a field in ${what}`) ? Schema.Struct({ ...Value.fields, added: Schema.String }) as never : Value
   }
   const keyed = <const N extends Name, A>(name: N, value: A) => ({ [named(name)]: value }) as Record<N, A>
   const ran: Array<string> = []

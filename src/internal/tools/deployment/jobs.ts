@@ -15,10 +15,11 @@ import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { atField } from "../../base/diagnostics/location.ts"
 import { unpackValue } from "../../base/encoding/codec.ts"
+import type { DryRun } from "../../base/runtime/dryRun.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { ContinuationTarget } from "../../jobs/definition/continuation.ts"
 import { JobType, type State, STATES } from "../../jobs/definition/layout.ts"
-import { decodeData, genericModel, getJobKeys } from "../../jobs/definition/model.ts"
+import { decodeData, genericModel, getJobKeys, type JobTypeModel } from "../../jobs/definition/model.ts"
 import { RegisteredSchedules, RegisteredWorkers } from "../../jobs/definition/registries.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { JobRows, readData, sizeOf, type StoredJobRow } from "../../jobs/storage/row.ts"
@@ -53,6 +54,24 @@ interface StoredJob {
 
 const nameOf = (element: Tuple.Element): string => typeof element === "string" ? element : formatElement(element)
 
+/** The new code for a job type. `name` is that of a finding, and `subject` names the type in a sentence. */
+export interface JobCode {
+  readonly name: string
+  readonly subject: string
+  /** Absent if the new code has no worker for the type. */
+  readonly model: JobTypeModel | undefined
+}
+
+export const findJobCode = (dryRun: DryRun, type: Tuple.Element): JobCode => {
+  const action = parseActionJobType(type)
+  if (action === undefined) {
+    return { name: nameOf(type), subject: "this job type", model: RegisteredWorkers.get(dryRun, type)[0] }
+  }
+  const [definition] = RegisteredOutboxes.get(dryRun, action.name)
+  const model = definition && getActionJobModel(definition, action.tag)
+  return { name: action.name, subject: `the durable action "${action.tag}"`, model }
+}
+
 /** Returns the problems that the new code would have with one job's data. */
 const checkData = Effect.fnUntraced(
   function*(
@@ -60,13 +79,8 @@ const checkData = Effect.fnUntraced(
     { data, id, isDead, next: nextData, type }: StoredJob
   ): Effect.fn.Return<Array<Problem>> {
     const action = parseActionJobType(type)
-    const name = action?.name ?? nameOf(type)
+    const { model, name, subject } = findJobCode(dryRun, type)
     const example = nameOf(id)
-    const [definition] = action === undefined ? [] : RegisteredOutboxes.get(dryRun, name)
-    const model = action === undefined
-      ? RegisteredWorkers.get(dryRun, type)[0]
-      : definition && getActionJobModel(definition, action.tag)
-    const subject = action === undefined ? "this job type" : `the durable action "${action.tag}"`
     if (model === undefined) {
       const problem = missingCode(name, `worker for ${subject}`, example)
       return [isDead ? { ...problem, kind: "deadJob" } : problem]
@@ -86,10 +100,9 @@ const checkData = Effect.fnUntraced(
       if (cause !== undefined) return [{ kind, name, cause, example }]
       const json = Result.getOrUndefined(unpackValue(bytes))
       if (action !== undefined) {
-        const { payload } = definition!.actions.get(action.tag)!
         // The data of an action's job is a tuple, whose second element is the payload.
         ignoredFields.push(
-          ...describeIgnored(`the payload of ${subject}`, payload, (json as ReadonlyArray<unknown>)[1])
+          ...describeIgnored(`the payload of ${subject}`, model.payload.schema, (json as ReadonlyArray<unknown>)[1])
         )
       } else if (queue !== undefined) {
         ignoredFields.push(...describeIgnored("the element", queue.schema, decoded.success.element))
