@@ -12,6 +12,7 @@ import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import { DeadTooLong, InvalidData, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
 import { type Protocol, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import { TenantNotFound } from "../../store/lifecycle/tenantMap.ts"
+import { SendRefused } from "../../workflows/definition/mailboxTypes.ts"
 import { declaredErrors, findStatus } from "../proxy/definition/errors.ts"
 import { libraryStatus } from "../proxy/server/sanitizeErrors.ts"
 import { Interrupted } from "./bridge.ts"
@@ -24,6 +25,7 @@ const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, numb
   [TenantNotFound, 404],
   [JobExists, 409],
   [DeadTooLong, 409],
+  [SendRefused, 409],
   [JobTooLarge, 413],
   // An interrupted execution is gone, like a killed server. `libraryStatus` has 503 for a disposed runtime.
   [Interrupted, 410]

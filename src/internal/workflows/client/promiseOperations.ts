@@ -5,9 +5,12 @@
  */
 import type * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
+import type * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
+import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
+import type { AnyMailbox, SendRefused, SendResult } from "../definition/mailboxTypes.ts"
 import type { CompleteResult, StartOptions, StartResult } from "../definition/publicTypes.ts"
 
 type Committed<A> = Effect.Effect<A, BackendError, Tenant>
@@ -16,6 +19,10 @@ type Committed<A> = Effect.Effect<A, BackendError, Tenant>
 export interface PromiseOperations {
   readonly start: (workflow: any, payload: any, options: StartOptions) => Committed<StartResult>
   readonly complete: (deferred: any, token: string, exit: Exit.Exit<unknown, unknown>) => Committed<CompleteResult>
+  readonly send: (
+    mailbox: AnyMailbox,
+    options: { readonly workflow: unknown; readonly key: unknown; readonly value: unknown }
+  ) => Effect.Effect<SendResult, SendRefused | InvalidOption | Schema.SchemaError | BackendError, Tenant>
   /** Whether the execution is stored. A signal that waits for its start does not count. */
   readonly exists: (workflow: string, id: string) => Committed<boolean>
 }

@@ -1,5 +1,5 @@
 /**
- * Constructs a workflow's payload from a caller's input. A schema's own `make` throws only "Schema validation failed",
+ * Constructs a workflow's payload, or a mailbox's value, from a caller's input. A schema's own `make` throws only "Schema validation failed",
  * and the issue in that error's `cause` can quote a redacted value.
  */
 import * as Effect from "effect/Effect"
@@ -18,17 +18,24 @@ const construct = (schema: Schema.Top, input: unknown): Result.Result<unknown, S
     throw thrown
   })
 
-/** Fails with an error that names the workflow and the field. An exception in the schema's own code is a defect. */
-export const makePayload = (
-  workflow: { readonly _tag: string; readonly payloadSchema: Schema.Top },
+/** Fails with an error that names `subject` and the field. An exception in the schema's own code is a defect. */
+export const makeValue = (
+  subject: string,
+  valueSchema: Schema.Top,
   input: unknown
 ): Effect.Effect<unknown, Schema.SchemaError> =>
   Effect.suspend(() => {
-    const schema = workflow.payloadSchema as Schema.Codec<unknown, unknown>
+    const schema = valueSchema as Schema.Codec<unknown, unknown>
     const made = catchProblems(schema, (value) => construct(schema, value))(input)
     if (Result.isSuccess(made)) return Effect.succeed(made.success)
-    const message = describeMismatch(`the payload of the workflow "${workflow._tag}"`, made.failure)
+    const message = describeMismatch(subject, made.failure)
     return made.failure.threw
       ? Effect.die(reportingProblem(made.failure, new TypeError(message)))
       : Effect.fail(new Schema.SchemaError(new SchemaIssue.InvalidValue({ message })))
   })
+
+export const makePayload = (
+  workflow: { readonly _tag: string; readonly payloadSchema: Schema.Top },
+  input: unknown
+): Effect.Effect<unknown, Schema.SchemaError> =>
+  makeValue(`the payload of the workflow "${workflow._tag}"`, workflow.payloadSchema, input)

@@ -8,6 +8,7 @@ import { execute, pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
 import { formatSubject } from "../../admin/shared/problem.ts"
 import { formatFailure } from "../../admin/workflows/failures.ts"
+import { formatMailbox } from "../../admin/workflows/mailboxes.ts"
 import {
   executionSteps,
   formatDeadline,
@@ -52,6 +53,7 @@ export const executionView = view(
       ...detail.waits.map((wait) =>
         ["waits for", `${wait.kind} ${formatStepName(wait)} ${formatDeadline(wait)}`] as const
       ),
+      ...detail.mailboxes.map((mailbox) => ["mailbox", formatMailbox(mailbox)] as const),
       ["started by", detail.startedBy && formatSubject(detail.startedBy)],
       ["on end", onEnd && `${onEnd.tag} to ${onEnd.definition} ${onEnd.tuid.text}`],
       ...detail.parents.map((parent) => ["parent", `${parent.workflow} ${parent.id} (${parent.status})`] as const)
