@@ -53,7 +53,8 @@ export const wrapBuiltin = (
 /** Lets named imports see the wrappers, and returns `true`, unless other code has replaced a built-in function for now. */
 export const updateNamedImports = (): boolean => {
   for (const [name, value] of listFunctions()) {
-    if (isMock(value) || value !== (functionsAtLoad.get(name) ?? value)) return false
+    const atLoad = functionsAtLoad.get(name) ?? value
+    if (isMock(value) || (value !== atLoad && !isMock(atLoad))) return false
   }
   syncBuiltinESMExports()
   return true

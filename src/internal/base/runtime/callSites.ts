@@ -10,6 +10,7 @@ import { constVoid } from "effect/Function"
 import nodeUtil from "node:util"
 import { tryOr } from "../diagnostics/safeInspection.ts"
 import { sharedValue } from "../platform/acrossCopies.ts"
+import { suspendUserEffect } from "../telemetry/defects.ts"
 
 export type CallSite = Pick<nodeUtil.CallSiteObject, "scriptName" | "lineNumber" | "columnNumber">
 
@@ -32,7 +33,13 @@ export const intercept = <F extends Function>(target: F, { around, depth }: Inte
 
 /** Returns a function that passes its two innermost callers to `receive`, and returns `result`. */
 export const makeProbe = <A>(result: A, receive: (callers: ReadonlyArray<CallSite>) => void): () => A =>
-  intercept(() => result, { depth: () => 2, around: (call, callers) => (receive(callers), call()) })
+  intercept(() => result, {
+    depth: () => 2,
+    around: (call, callers) => {
+      receive(callers)
+      return call()
+    }
+  })
 
 export const formatSite = (site: CallSite | undefined): string =>
   `${site?.scriptName}:${site?.lineNumber}:${site?.columnNumber}`
@@ -47,6 +54,8 @@ const failure = Effect.suspend(() => Effect.fail({ _tag: "Probe" as const }))
 
 /** The ways in which a function gives Effect a callback. A callback that is missing here counts as a library's. */
 const USES: ReadonlyArray<(callback: Callback) => Effect.Effect<unknown, unknown>> = [
+  // The engine calls the workflow's function itself with this.
+  suspendUserEffect,
   Effect.sync,
   Effect.suspend,
   (callback) => Effect.try(callback),

@@ -31,12 +31,16 @@ const watchedVersions = new WeakMap<object, object>()
 const watch = <A extends object>(original: A, traps: ProxyHandler<A>): A =>
   getOrCreate(watchedVersions, original, () => new Proxy(original, traps)) as A
 
-const watchCalls = (original: Function, source: string): Function =>
-  watch(original, { apply: (target, self, args) => (report(source), Reflect.apply(target, self, args)) })
+const reportingCall = (source: string) => (target: Function, self: unknown, args: ReadonlyArray<unknown>): unknown => {
+  report(source)
+  return Reflect.apply(target, self, args)
+}
+
+const watchCalls = (original: Function, source: string): Function => watch(original, { apply: reportingCall(source) })
 
 const watchDate = (original: DateConstructor): DateConstructor =>
-  watch(original, {
-    apply: (target) => (report("Date()"), target()),
+  watch<DateConstructor>(original, {
+    apply: reportingCall("Date()"),
     construct: (target, args, newTarget) => {
       if (args.length === 0) report("new Date()")
       return Reflect.construct(target, args, newTarget === watchedVersions.get(target) ? target : newTarget)
@@ -63,7 +67,7 @@ const interceptReads = <A>(owner: object | undefined, name: string, onRead: (val
     around: (read, [site]) => isInApplication(site) ? onRead(read() as A) : read()
   })
   // Fake timers can assign the property meanwhile.
-  Object.defineProperty(owner, name, { get, set: (value) => original.value = value })
+  Object.defineProperty(owner, name, { get, set: (value) => void (original.value = value) })
   return () => Object.defineProperty(owner, name, original)
 }
 
@@ -74,7 +78,10 @@ export const reportingClockReads = (evaluate: TracerHook): TracerHook => {
     // Code that has read the constructor of a date may compare it with `Date`, which must then be the original.
     let hasReadConstructor = false
     const undos = [
-      interceptReads(Date.prototype, "constructor", (value) => (hasReadConstructor = true, value)),
+      interceptReads(Date.prototype, "constructor", (value) => {
+        hasReadConstructor = true
+        return value
+      }),
       interceptReads(globalThis, "Date", (value: DateConstructor) => hasReadConstructor ? value : watchDate(value)),
       interceptReads(Math, "random", (value: Function) => watchCalls(value, "Math.random()")),
       interceptReads(Reflect.get(globalThis, "Temporal"), "Now", watchNow)
