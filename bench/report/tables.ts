@@ -3,6 +3,7 @@ import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
 import type { DiskRound } from "../diskReads/benchmark.ts"
 import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benchmark.ts"
+import type { FanOutRound } from "../fanOut/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
 import type { CatchUpRound, KindsRound, RetentionRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
@@ -167,6 +168,33 @@ const tenantsTable = ({ cases }: Results<TenantsRound>): string =>
       ].map((column) => spread(row!.rounds.map(column)))
     ])
   )
+
+const fanOutTables = ({ cases }: Results<FanOutRound>): string => {
+  const columns = (round: FanOutRound) => [
+    round.seconds,
+    sum(round.tenths.map(({ cpuMillis }) => cpuMillis)) / 1_000,
+    round.databaseMicros && round.databaseMicros * round.children / 1e6,
+    round.diskBytes / 1e6,
+    round.walBytes && round.walBytes * round.children / 1e6
+  ]
+  const totals = table(
+    ["Fan-out", "Time, s", "Node's CPU, s", "PostgreSQL's CPU, s", "On disk, MB", "WAL, MB"],
+    cases.map(({ rows: [row], title }) => [
+      withProblems(title, row!),
+      ...row!.rounds.flatMap(columns).map((figure) => spread([figure]))
+    ])
+  )
+  const byTenth = table(
+    ["Tenth", ...Array.from({ length: 10 }, (_, index) => `${index + 1}`)],
+    cases.flatMap(({ rows: [row], title }) =>
+      row!.rounds.flatMap(({ tenths }) => [
+        [`${title}: Node's CPU, s`, ...tenths.map(({ cpuMillis }) => formatNumber(cpuMillis / 1_000))],
+        [`${title}: heap, MB`, ...tenths.map(({ heapBytes }) => formatNumber(heapBytes / 1e6))]
+      ])
+    )
+  )
+  return `${totals}\n\n${byTenth}`
+}
 
 const coldStartTable = ({ cases }: Results<StartRound>): string => {
   const columns = ["importedMillis", "builtMillis", "repliedMillis"] as const
@@ -350,5 +378,6 @@ export const UNPUBLISHED_TABLES = {
   width: widthTable,
   retention: retentionTables,
   diskReads: diskTable,
+  fanOut: fanOutTables,
   fastPaths: rateTables
 }
