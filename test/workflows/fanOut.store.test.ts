@@ -1,10 +1,11 @@
 /** Tests executions that wait for more deferreds or children than one transaction reads. */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Latch } from "effect"
-import { Admin, Tenant } from "effect-dgen"
+import { Admin, Backend, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import { inject } from "vitest"
 import { PAGE_ROWS } from "../../src/internal/workflows/storage/stateMachine.ts"
+import { commitWith, interceptCommits } from "../support/commits.ts"
 import { byTier } from "../support/tier.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
@@ -44,6 +45,29 @@ workflowSuite("fan-out", (test) => {
       yield* Effect.andThen(openGate(Child, 1), untilResult(Child, 1, "Complete"))
       yield* proceed.open
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "open")
+    })
+  )
+
+  test(
+    "a parent with a bounded concurrency starts the successors of the children that have ended in one commit",
+    Effect.gen(function*() {
+      const window = Array.range(1, 10)
+      const all = Effect.forEach(Array.range(1, 20), (n) => Child.execute({ n }), { concurrency: window.length })
+      const parent = Flow.toLayer(() => Effect.as(all, "done"))
+      const first = yield* startProcess(parent)
+      yield* Effect.all([Flow.execute({ n: 1 }, { discard: true }), untilResult(Flow, 1, "Suspended"), first.stop])
+      const children = yield* startProcess(Child.toLayer(() => Effect.succeed("")))
+      yield* Effect.andThen(Effect.forEach(window, (n) => untilResult(Child, n, "Complete")), children.stop)
+
+      let startingCommits = 0
+      const isStart = commitWith("payload")
+      const counting = interceptCommits(yield* Backend.Backend, (request, commit) => {
+        return isStart(request) ? Effect.tap(commit, Effect.sync(() => startingCommits++)) : commit
+      })
+      yield* Effect.provideService(startProcess(parent), Backend.Backend, counting)
+      yield* untilResult(Flow, 1, "Suspended")
+      // The start of the last successor can follow in a commit of its own.
+      assert.oneOf(startingCommits, [1, 2])
     })
   )
 
