@@ -104,6 +104,8 @@ const State = Schema.Struct({
    * finishes the execution.
    */
   isResumed: Schema.Boolean,
+  /** Set with `isResumed` if that request is no retry, and so does not make the execution wait for a place (`places.ts`). */
+  isUnderWay: Schema.optional(Schema.Boolean),
   /** Identifies the suspended run that a process keeps in memory. Any other run removes it when it begins. */
   cachedRun: Schema.optional(Schema.String),
   /**

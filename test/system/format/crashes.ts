@@ -149,6 +149,28 @@ const ending = crashAfter(
   Effect.andThen(Layer.build(rentalWorker(Effect.never, Effect.void)), transact(DgenWorkflow.startTx(Rental, { n: 1 })))
 )
 
+export const Booking = Workflow.make("Booking", workflow).annotate(DgenWorkflow.Limits, {
+  concurrencyKey: () => "van",
+  maxInProgressPerConcurrencyKey: 5
+})
+
+export const returned = DurableDeferred.make("returned")
+
+export const bookingWorker = (onBegin: (n: number) => void) =>
+  Booking.toLayer(({ n }) =>
+    Effect.andThen(
+      Activity.make({ name: "begin", execute: Effect.sync(() => onBegin(n)) }),
+      DurableDeferred.await(returned)
+    )
+  ).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+/** The first booking has the only place of its key, and the second waits for it. */
+const places = inProcess(
+  transact(DgenWorkflow.setLimits(Booking, { concurrencyKey: "van", maxInProgress: 1 })),
+  ...[1, 2].map((n) => transact(DgenWorkflow.startTx(Booking, { n }))),
+  Layer.build(bookingWorker(() => {}))
+)
+
 // --- servers ---
 
 export class Board extends DgenServer.Service<Board>()("Board", {
@@ -324,5 +346,6 @@ export const scenario = Effect.all([
   auditTrail,
   schedules,
   stoppedExecutions,
-  ending
+  ending,
+  places
 ])

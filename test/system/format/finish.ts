@@ -1,7 +1,7 @@
 /** Finishes the work in flight of a fixture, on any backend. */
 import { assert } from "@effect/vitest"
 import { Cause, Clock, Effect, Exit, HashMap, Layer, Logger, Stream } from "effect"
-import { Admin, type Backend, type BackendError, Tenant } from "effect-dgen"
+import { Admin, type Backend, type BackendError, DgenWorkflow, Tenant } from "effect-dgen"
 import type { Finding } from "../../../src/internal/tools/admin/check/finding.ts"
 import { tracked } from "../../support/idle.ts"
 import { withClockOffset } from "../../support/setClock.ts"
@@ -78,6 +78,19 @@ const finishCrashed = Effect.gen(function*() {
     const worker = Crashes.rentalWorker(Effect.void, Effect.sync(() => void refunds++))
     const error = yield* Effect.provide(Effect.flip(Crashes.Rental.execute({ n: 1 })), worker)
     assert.deepStrictEqual([error, refunds], ["no licence", 1])
+  }
+  // Nor do they have places.
+  if (items.some(({ workflow }) => workflow === "Booking")) {
+    const { Booking, returned } = Crashes
+    const begun: Array<number> = []
+    yield* Effect.gen(function*() {
+      assert.strictEqual((yield* Scenario.transact(Admin.workflows.get("Booking", "2"))).queued?.kind, "place")
+      for (const n of [1, 2]) {
+        yield* Scenario.transact(DgenWorkflow.completeTx(returned, { workflow: Booking, key: `${n}`, exit: Exit.void }))
+        yield* Booking.execute({ n })
+      }
+    }).pipe(Effect.provide(Crashes.bookingWorker((n) => void begun.push(n))))
+    assert.deepStrictEqual(begun, [2])
   }
   yield* eventually(Effect.sync(() => parts.toSorted((a, b) => a - b)), Crashes.DEPENDENTS)
   yield* eventually(

@@ -102,8 +102,8 @@ const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
 
 const isLastFailure = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02value%00%02lastFailure/")
 
-/** This workflow of `crashes.ts` exists only to store an ending, which the first fixture cannot have. */
-const isOfRental = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02Rental%00")
+/** These workflows of `crashes.ts` exist only to store an ending and places, which the first fixture cannot have. */
+const isOfLaterWorkflow = ({ key }: Backend.KeyValue): boolean => /%02(Rental|Booking)%00/.test(Dump.escape(key))
 
 const EAGER_ACTIONS = /(?<=%02effect-dgen\/durable%00.*%02count%00)%02run%00%02none%00%02running%00$/
 
@@ -124,7 +124,7 @@ const countAsClaimed = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.Ke
 }
 
 export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
-  countAsClaimed(rows).filter((row) => !isLastFailure(row) && !isOfRental(row)).flatMap((row) => {
+  countAsClaimed(rows).filter((row) => !isLastFailure(row) && !isOfLaterWorkflow(row)).flatMap((row) => {
     const table = tableNameOf(row)
     if (table === undefined) return [row]
     return frozen.has(table) ? [{ key: row.key, value: DROP_FIELDS[table]?.(row.value) ?? row.value }] : []

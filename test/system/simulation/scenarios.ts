@@ -25,6 +25,7 @@ import * as Kill from "./kill.ts"
 import * as Linearizability from "./linearizability.ts"
 import * as Live from "./live.ts"
 import * as Persistence from "./persistence.ts"
+import * as Places from "./places.ts"
 import * as Poison from "./poison.ts"
 import * as Projections from "./projections.ts"
 import * as Repairs from "./repairs.ts"
@@ -329,6 +330,19 @@ const workflows = (name: string, faults: Faults): Scenario =>
       return yield* Workflows.settle(world, faults.rewind !== undefined)
     })
   })
+
+const places: Scenario = scenario({
+  name: "places",
+  tenant: "devices",
+  faults: allFaults,
+  makeObservations: Places.makeObservations,
+  check: (_, problems: ReadonlyArray<string>) => problems,
+  program: Effect.fnUntraced(function*(world, observed) {
+    for (const index of [1, 2]) yield* world.spawn(`worker ${index}`, Places.work(observed), RESTART)
+    yield* awaitAll(world, { a: Places.operate, b: Places.operate })
+    return yield* Places.settle(world)
+  })
+})
 
 const persistence: Scenario = scenario({
   name: "persistence",
@@ -637,6 +651,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   persistence,
   workflows("workflows", allFaults),
   workflows("workflows-rewind", { ...allFaults, rewind: 0.002 }),
+  places,
   events("events", allFaults),
   deploys("deploys", allFaults),
   guests("guests", allFaults),

@@ -16,13 +16,21 @@ const FIELDS = [
     rule: "must be a whole number of at least 1, or Infinity"
   },
   {
+    name: "maxInProgress",
+    title: "In progress at a time",
+    example: "1, or 0 to begin no more",
+    rule: "must be a whole number or Infinity, and needs a workflow with maxInProgressPerConcurrencyKey"
+  },
+  {
     name: "rateLimit",
     title: "Starts per window",
     example: "100/minute, or 5/10 seconds",
     rule: "must be a number and a window of at most a year, such as 100/minute or 5/10 seconds"
   },
   { name: "pausedUntil", title: "Paused until", example: "2030-01-31 10:00", rule: "must be in the future" }
-] as const satisfies ReadonlyArray<Record<string, string> & { readonly name: keyof MutationFields<"jobs.setLimits"> }>
+] as const satisfies ReadonlyArray<
+  Record<string, string> & { readonly name: keyof MutationFields<"workflows.setLimits"> }
+>
 
 /** `Admin` begins its refusal with the name of an option, which the form does not show. */
 export const REFUSALS = new Map(FIELDS.map(({ name, rule, title }) => [name, `"${title}" ${rule}.`]))
@@ -34,20 +42,28 @@ const toWindowText = (millis: number): string => {
   return millis === unit ? name : `${millis / unit} ${name}s`
 }
 
-const toTexts = ({ maxRunning, pausedUntil, rateLimit }: Limits) => ({
+const toTexts = ({ maxInProgress, maxRunning, pausedUntil, rateLimit }: Limits) => ({
   // JSON writes `Infinity` as `null`.
   maxRunning: maxRunning === undefined ? "" : String(maxRunning ?? Infinity),
+  maxInProgress: maxInProgress === undefined ? "" : String(maxInProgress ?? Infinity),
   rateLimit: rateLimit === undefined ? "" : `${rateLimit.limit}/${toWindowText(rateLimit.windowMillis)}`,
   pausedUntil: pausedUntil === undefined ? "" : toFieldText(pausedUntil)
 })
 
 /** Sends only the fields that were edited, so that it does not undo what a handler has set meanwhile. */
-export const LimitsForm = ({ canPause, limits, set }: {
+export const LimitsForm = ({ canPause, hasPlaces, limits, set }: {
   readonly limits: Limits
   readonly canPause: boolean
+  readonly hasPlaces: boolean
   readonly set: SetFields<"jobs.setLimits" | "workflows.setLimits">
 }) => {
   const texts = toTexts(limits)
+  const isShown = {
+    maxRunning: true,
+    maxInProgress: hasPlaces || limits.maxInProgress !== undefined,
+    rateLimit: true,
+    pausedUntil: canPause
+  }
   const [pauseEnd, setPauseEnd] = useState<ParsedTime>()
   const onInput = ({ currentTarget }: { readonly currentTarget: HTMLElement }) => {
     const edited = [...currentTarget.querySelectorAll("input")].filter((input) => input.value !== input.defaultValue)
@@ -59,7 +75,7 @@ export const LimitsForm = ({ canPause, limits, set }: {
   }
   return (
     <div class="fields" onInput={onInput}>
-      {FIELDS.filter(({ name }) => canPause || name !== "pausedUntil").map(({ example, name, title }, index) => (
+      {FIELDS.filter(({ name }) => isShown[name]).map(({ example, name, title }, index) => (
         <label key={name}>
           <span>{name === "pausedUntil" ? `${title} (${TIME_ZONE})` : title}</span>
           <input
