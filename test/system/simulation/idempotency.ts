@@ -137,7 +137,8 @@ const makeSideEffectHandlers = (definition: typeof Account, observed: Observatio
     }),
     definition.layerLocked({
       Work: Effect.fnUntraced(function*(key, _state, { id, tuid }) {
-        if (observed.lockedBy.getOrInsert(key, id) !== id) {
+        if (!observed.lockedBy.has(key)) observed.lockedBy.set(key, id)
+        if (observed.lockedBy.get(key) !== id) {
           observed.problems.add(`two messages took the lock for ${key}`)
         }
         yield* Effect.sleep((yield* Random.next) * 2_000)
