@@ -24,6 +24,7 @@ import * as Journal from "./journal.ts"
 import * as Kill from "./kill.ts"
 import * as Linearizability from "./linearizability.ts"
 import * as Live from "./live.ts"
+import * as Mailboxes from "./mailboxes.ts"
 import * as Persistence from "./persistence.ts"
 import * as Places from "./places.ts"
 import * as Poison from "./poison.ts"
@@ -344,6 +345,25 @@ const places: Scenario = scenario({
   })
 })
 
+const mailboxes = (name: string, faults: Faults): Scenario =>
+  scenario({
+    name,
+    tenant: "chats",
+    faults,
+    makeObservations: Mailboxes.makeObservations,
+    check: (_, problems: ReadonlyArray<string>) => problems,
+    program: Effect.fnUntraced(function*(world, observed) {
+      for (const cache of [0, 100]) yield* world.spawn(`worker ${cache}`, Mailboxes.work(observed, cache), RESTART)
+      const clients = Mailboxes.EXECUTIONS.flatMap((n) => [
+        [`starter ${n}`, Mailboxes.startAndInterrupt(n)],
+        [`sender a${n}`, Mailboxes.send(observed, n, "a")],
+        [`sender b${n}`, Mailboxes.send(observed, n, "b")]
+      ])
+      yield* awaitAll(world, Object.fromEntries(clients), true)
+      return yield* Mailboxes.settle(world, observed)
+    })
+  })
+
 const persistence: Scenario = scenario({
   name: "persistence",
   tenant: "stores",
@@ -652,6 +672,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   workflows("workflows", allFaults),
   workflows("workflows-rewind", { ...allFaults, rewind: 0.002 }),
   places,
+  mailboxes("mailboxes", allFaults),
+  mailboxes("mailboxes-rare-faults", { ...rareFaults, latencyMillis: 2 }),
   events("events", allFaults),
   deploys("deploys", allFaults),
   guests("guests", allFaults),
