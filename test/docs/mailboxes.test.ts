@@ -13,7 +13,7 @@ const { Chat, ChatWorker, post, sendAndStart, take, takeAll, User, UserHost } = 
   `${code}\nexport { Chat, ChatWorker, post, sendAndStart, take, takeAll, User, UserHost }`
 )
 
-const pass = (duration: Duration.Input) => Effect.andThen(DgenTest.awaitIdle(), TestClock.adjust(duration))
+const pass = (duration: Duration.Input) => Effect.andThen(TestClock.adjust(0), TestClock.adjust(duration))
 
 const message = (id: string) => ({ id, text: id })
 

@@ -1,6 +1,6 @@
 import { Effect, Schema } from "effect"
 import { type BackendError, DurableMailbox, type Tenant, type Transaction } from "effect-dgen"
-import type { WorkflowClient } from "effect-dgen/promise/DgenPromise"
+import type { DgenPromise } from "effect-dgen/promise"
 import { DurableQueue, Workflow, type WorkflowEngine } from "effect/workflow"
 import { describe, expect, it } from "tstyche"
 
@@ -10,7 +10,7 @@ const Messages = DurableMailbox.make("messages", { payload, idempotencyKey: ({ i
 
 type Message = { readonly id: string; readonly kind: string }
 
-declare const client: WorkflowClient<{ readonly id: string }, void, never>
+declare const client: DgenPromise.WorkflowClient<{ readonly id: string }, void, never>
 
 describe("DurableMailbox", () => {
   it("take and close return the payload's type, and need a workflow", () => {

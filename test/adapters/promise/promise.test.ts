@@ -5,6 +5,7 @@ import {
   DgenClient,
   DgenServer,
   DgenWorkflow,
+  DurableMailbox,
   Jobs,
   MemoryBackend,
   Protocol,
@@ -258,6 +259,25 @@ describe("jobs and workflows", () => {
     await review.interrupt(ended)
     await rejection(review.execute({ id: "ended" }))
     expect(await approve(ended)).toBe("afterEnd")
+  })
+
+  it("send says what became of a mailbox's value, and rejects with a status", async () => {
+    const review = (await start()).dgen.workflow(Review)
+    const Notes = DurableMailbox.make("notes", { payload: { id: Schema.Int }, idempotencyKey: ({ id }) => `${id}` })
+    const send = (id: number) => review.send(Notes, { key: "a", value: { id } })
+    const early = await send(1)
+    const executionId = await review.start({ id: "a" })
+    expect([early, await send(1), await send(2)]).toEqual(["storedBeforeStart", "duplicate", "stored"])
+    await review.succeed(Approval, { executionId, value: "yes" })
+    await review.execute({ id: "a" })
+    const errors = await Promise.all(
+      [send(3), send(0.5), review.send(Notes, { value: { id: 4 } } as never)].map(rejection)
+    )
+    expect(errors.map((error) => [error._tag, DgenPromise.httpStatus(error)])).toEqual([
+      ["SendRefused", 409],
+      ["SchemaError", 400],
+      ["InvalidOption", 400]
+    ])
   })
 
   it("a promise client refuses to signal or start through the engine of another tenant", async () => {

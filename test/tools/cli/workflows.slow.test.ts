@@ -1,7 +1,7 @@
 /** The CLI lists, shows, repairs and copies the executions of workflows. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Logger, Option, Redacted, Schema } from "effect"
-import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
+import { DgenPersistence, DgenWorkflow, DurableMailbox, SqliteBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import * as path from "node:path"
@@ -35,6 +35,19 @@ const application = (
       Layer.provideMerge(Logger.layer(loggers))
     )
   ])
+
+it.live("the CLI shows a mailbox's counts, and a wait for a closed one", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const Notes = DurableMailbox.make("notes", { payload: Schema.String, idempotencyKey: String })
+  const send = Effect.orDie(DurableMailbox.send(Notes, { workflow: Flow, key: "1", value: "x" }))
+  const body = Effect.all([send, DurableMailbox.close(Notes), DurableMailbox.take(Notes)])
+  return Effect.gen(function*() {
+    yield* Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), untilResult(Flow, 1, "Suspended"))
+    const shown = yield* cliFor(filename)("workflows", "get", "Flow", "1")
+    assert.match(shown, /mailbox +"notes": 1 sent, 1 taken, closed/)
+    assert.match(shown, /problem +The execution waits for a value of the mailbox "notes"/)
+  }).pipe(application(filename, () => Effect.as(body, "") as Body))
+})
 
 it.live("the CLI lists and shows executions, and interrupts or removes one only after confirmation", () => {
   const filename = path.join(temporaryFolder(), "app.db")

@@ -141,6 +141,17 @@ workflowSuite("sending to a mailbox", (test) => {
       assert.deepStrictEqual([yield* finish(), counts.runs > 1], ["storedBeforeStart,closed", true])
     })
   )
+
+  test(
+    "a send is a step, so one signal cannot serve two sends",
+    Effect.gen(function*() {
+      const forward = (value: string) => Effect.andThen(awaitGate, Effect.orDie(send(value, Inbox, Child)))
+      yield* startProcess(Flow.toLayer(() => Effect.as(Effect.forEach(["x", "y"], forward), "")))
+      yield* Effect.andThen(openGate(Flow, 1), start())
+      assert.match((yield* untilStatus("stopped")).problem!.message, /"gate" again/)
+      assert.deepStrictEqual(yield* send("x y", Inbox, Child), ["duplicate", "storedBeforeStart"])
+    })
+  )
 })
 
 workflowSuite("taking from a mailbox", (test) => {
