@@ -92,7 +92,8 @@ export const remedyOfAwaitedEnd = ({ kind }: AwaitedEnd, state: Layout.State): R
       GET,
       " shows what holds it up. If its activity hangs, use ",
       INTERRUPT_UNSAFELY,
-      " on the child, which then does not wait for that activity."
+      " on the child, which then does not wait for that activity. If its activities may always be cut short, as a " +
+      "heartbeat may, annotate the child's workflow with DgenWorkflow.InterruptGrace."
     ]
   }
   // A second unsafe interrupt has no effect.
