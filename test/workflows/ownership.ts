@@ -71,16 +71,20 @@ export const leftToSettle = Effect.map(
   (rows) => rows.flatMap((row) => row.cutOff.map(({ text }) => text))
 )
 
-/** Makes the history of `Flow` look as if this release had started the execution, and release 0.1 had run it so far. */
-export const storeAsRunByOlderRelease = Effect.gen(function*() {
+/** Makes the history of `Flow` look as if writers with these versions of the rules had started it, and had run it so far. */
+export const storeWithRules = Effect.fnUntraced(function*(ofStart: number, ofMarks: number | undefined) {
   const address = { workflow: "Flow", id: yield* Flow.executionId({ n: 1 }) }
   yield* Tenant.transact(Effect.gen(function*() {
     const tx = yield* CurrentAttempt
     const payload = yield* readEntry(tx, address, "history", ["payload"])
-    writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { ...payload!, rules: RULES })
+    writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { ...payload!, rules: ofStart })
     const marks = keyOf(tx, address, "history", ["turn"])
     for (const row of Chunks.assemble(yield* tx.getRange(marks, Ranges.endOf(marks)))) {
-      writeEntry(tx, Chunks.keyOf(row), Struct.omit(decodeEntry(row)!, ["rules"]))
+      const entry = Struct.omit(decodeEntry(row)!, ["rules"])
+      writeEntry(tx, Chunks.keyOf(row), ofMarks === undefined ? entry : { ...entry, rules: ofMarks })
     }
   }))
 })
+
+/** As if this release had started the execution, and release 0.1 had run it so far. */
+export const storeAsRunByOlderRelease = storeWithRules(RULES, undefined)

@@ -1,11 +1,21 @@
 /** Tests that an execution which waits long for interrupted work is shown, listed and logged, and that the remedy ends the wait. */
 import { assert } from "@effect/vitest"
 import { Effect, Latch } from "effect"
-import { Admin, Tenant } from "effect-dgen"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { captureLogs } from "../server/support.ts"
 import { until } from "../support/until.ts"
 import { interrupt } from "./controlled.ts"
-import { awaitGate, Child, concurrently, detailOf, inOrder, start, undoable, withAndWithoutCache } from "./observe.ts"
+import {
+  awaitGate,
+  Child,
+  concurrently,
+  detailOf,
+  Flow,
+  inOrder,
+  start,
+  undoable,
+  withAndWithoutCache
+} from "./observe.ts"
 import { after, child, failUpon, type Log, startFamily, timeOut, untilEnded } from "./ownership.ts"
 import { type Body, step, workflowSuite } from "./support.ts"
 
@@ -21,6 +31,8 @@ interface Case {
   readonly parent: (log: Log, released: Latch.Latch) => Body
   /** What the test does once the work has begun. */
   readonly cancel?: typeof interrupt
+  /** Whether the execution is unsettled after its end. */
+  readonly isListed?: true
   readonly kind: string
   readonly named: RegExp
   readonly remedy: ReturnType<typeof interruptOf>
@@ -29,8 +41,9 @@ interface Case {
 const CASES: Record<string, Case> = {
   "a child that has timed out": {
     parent: () => timeOut(child()),
+    isListed: true,
     kind: "child",
-    named: /interrupted child.*"Child".*`workflows interrupt --unsafe` on the child/,
+    named: /interrupted child.*"Child".*`workflows interrupt --unsafe` on the child.*DgenWorkflow\.InterruptGrace/,
     remedy: interruptOf("Child", true)
   },
   "the child of a failed function": {
@@ -55,7 +68,7 @@ const CASES: Record<string, Case> = {
 }
 
 workflowSuite("a long wait for interrupted work", (test) => {
-  for (const [work, { cancel, kind, named, parent, remedy }] of Object.entries(CASES)) {
+  for (const [work, { cancel, isListed, kind, named, parent, remedy }] of Object.entries(CASES)) {
     withAndWithoutCache(
       test,
       `the wait for ${work} is a problem after a minute, with one log line`,
@@ -79,10 +92,27 @@ workflowSuite("a long wait for interrupted work", (test) => {
           assert.lengthOf(logs.lines.filter((line) => line.includes("over a minute") && named.test(line)), 1)
 
           yield* Effect.andThen(remedy, untilEnded())
-          assert.deepStrictEqual([(yield* detailOf()).ending, yield* slowEndings], [undefined, []])
+          const left = (yield* slowEndings).map(({ _tag }) => _tag)
+          assert.deepStrictEqual(
+            [(yield* detailOf()).ending, left],
+            [undefined, isListed ? ["unsettledExecution"] : []]
+          )
         })
     )
   }
+
+  test(
+    "a deploy that gives the child an InterruptGrace ends its endless activity, and the parent refunds",
+    Effect.gen(function*() {
+      const log: Log = []
+      const timeout = Effect.mapError(Effect.timeout(child(), "1 second"), String)
+      const [body, heartbeat] = [inOrder(undoable(log, "pay"), timeout), step(log, "beat", Effect.never)]
+      const old = yield* startFamily(body, heartbeat, { shutdownGrace: 0 })
+      yield* Effect.all([start(), until(detailOf(), ({ ending }) => ending !== undefined), old.stop])
+      yield* startFamily(body, heartbeat, undefined, [Flow, Child.annotate(DgenWorkflow.InterruptGrace, "1 second")])
+      assert.deepStrictEqual([yield* untilEnded(), log.at(-1)], ["failed", "undo pay"])
+    })
+  )
 
   test(
     "a refund that a finalizer awaits after an interrupt is no problem, so nothing advises to interrupt it",

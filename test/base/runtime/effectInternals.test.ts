@@ -131,6 +131,15 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(seen, [false, false, true, true])
   })
 
+  it("a failure that uninterruptible code has yet to reach does not count as a finalizer", () => {
+    let seen: ReadonlyArray<boolean> = []
+    const look = Effect.withFiber((fiber) =>
+      Effect.sync(() => void (seen = [Internals.mayBeFinalizing(fiber), Internals.isFinalizingFailure(fiber)]))
+    )
+    Effect.runSyncExit(Effect.uninterruptible(Effect.andThen(look, Effect.fail("no"))))
+    assert.deepStrictEqual([Internals.recognizesFinalizers(), seen], [true, [true, false]])
+  })
+
   it.effect("only a fork that has no owner and no waiter is detached", () =>
     Effect.gen(function*() {
       const joined = yield* Effect.forkDetach(Effect.never)

@@ -5,7 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import { tryOr } from "../diagnostics/safeInspection.ts"
-import { recognizesRaces } from "../platform/effectInternals.ts"
+import { recognizesFinalizers, recognizesRaces } from "../platform/effectInternals.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import { learnCallSites } from "./callSites.ts"
 import { describeEffectProblem } from "./effectCheck.ts"
@@ -15,6 +15,7 @@ import { recognizesSecureIds } from "./randomDraws.ts"
 /** Each check, by what the library cannot do if it fails. */
 const CHECKS = {
   "tell a race from parallel branches": recognizesRaces,
+  "tell a finalizer from code that is about to fail": recognizesFinalizers,
   "recognize the ids of SecureRandom": recognizesSecureIds,
   "tell the calls of a workflow's function from those of a library": () => learnCallSites().length > 0,
   "notice the months of a duration": recognizesLostMonths
