@@ -10,7 +10,7 @@ import { type Child, executionOf, FINALIZER, type Node, nodesOf, type Saga, SHAR
 const HELD_BY_FIBER = new Set<Child["style"]>(["awaited", "guarded", "awaitedTwice"])
 
 /** Such a child survives timeouts, races and the success of its parent. */
-const SURVIVING = new Set<Child["style"]>(["discarded", "joined", "inActivity", "forkDetach"])
+const SURVIVING = new Set<Child["style"]>(["discarded", "joined", "inActivity", "forkDetach", "forkBesideRelease"])
 
 /** Returns the nodes that run in the same execution as `child`, or in further children, and begin only after it. */
 const listFollowing = (node: Node, child: Child): ReadonlyArray<Node> => {

@@ -15,7 +15,8 @@ export const STYLES: ReadonlyArray<Child["style"]> = [
   "inActivity",
   "forkChild",
   "forkScoped",
-  "forkDetach"
+  "forkDetach",
+  "forkBesideRelease"
 ]
 
 const MAX_DEPTH = 2

@@ -64,6 +64,7 @@ export interface Child {
    * - `shared`: with the same key in all orders
    * - `discarded`: with `discard`. `joined` then awaits it too.
    * - `forkChild`, `forkScoped` and `forkDetach`: in a fork that nothing joins
+   * - `forkBesideRelease`: with `discard`, in a scoped fork that waits until a slow release has begun
    */
   readonly style:
     | "awaited"
@@ -76,6 +77,7 @@ export interface Child {
     | "forkChild"
     | "forkScoped"
     | "forkDetach"
+    | "forkBesideRelease"
 }
 
 export type Node = Request | Booking | Take | Plain | Choice | Group | Child
