@@ -1,6 +1,16 @@
 /** A scenario whose processes stop or crash one after another. It leaves the rows that a running process would soon delete. */
 import { Deferred, Effect, Exit, HashMap, Layer, Random, Schema, type Scope } from "effect"
-import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, StateCodec, Tenant, Transaction } from "effect-dgen"
+import {
+  Admin,
+  Backend,
+  DgenServer,
+  DgenWorkflow,
+  DurableMailbox,
+  Jobs,
+  StateCodec,
+  Tenant,
+  Transaction
+} from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { CleanerCursor } from "../../../src/internal/jobs/maintenance/cleaner.ts"
 import { digestOfId, ResultReaders } from "../../../src/internal/jobs/storage/parents.ts"
@@ -169,6 +179,27 @@ const places = inProcess(
   transact(DgenWorkflow.setLimits(Booking, { concurrencyKey: "van", maxInProgress: 1 })),
   ...[1, 2].map((n) => transact(DgenWorkflow.startTx(Booking, { n }))),
   Layer.build(bookingWorker(() => {}))
+)
+
+export const Talk = Workflow.make("Talk", { ...workflow, success: Schema.Array(Schema.String) })
+
+const mailboxOf = (name: string) => DurableMailbox.make(name, { payload: Schema.String, idempotencyKey: String })
+
+export const sendToTalk = (name: string, value: string) =>
+  transact(DurableMailbox.sendTx(mailboxOf(name), { workflow: Talk, key: "1", value }))
+
+export const talkWorker = Talk.toLayer(Effect.fnUntraced(function*() {
+  const first = [yield* DurableMailbox.take(mailboxOf("first")), ...yield* DurableMailbox.close(mailboxOf("first"))]
+  return [...first, yield* DurableMailbox.take(mailboxOf("go")), yield* DurableMailbox.take(mailboxOf("last"))]
+})).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+/** The execution has taken a value and closed its mailbox. It waits for a second mailbox, and a third has a value. */
+const mailboxes = inProcess(
+  sendToTalk("first", "taken"),
+  sendToTalk("first", "rest"),
+  transact(DgenWorkflow.startTx(Talk, { n: 1 })),
+  sendToTalk("last", "waiting"),
+  Layer.build(talkWorker)
 )
 
 // --- servers ---
@@ -347,5 +378,6 @@ export const scenario = Effect.all([
   schedules,
   stoppedExecutions,
   ending,
-  places
+  places,
+  mailboxes
 ])

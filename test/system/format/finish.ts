@@ -92,6 +92,19 @@ const finishCrashed = Effect.gen(function*() {
     }).pipe(Effect.provide(Crashes.bookingWorker((n) => void begun.push(n))))
     assert.deepStrictEqual(begun, [2])
   }
+  // Nor mailboxes.
+  if (items.some(({ workflow }) => workflow === "Talk")) {
+    const { sendToTalk, Talk, talkWorker } = Crashes
+    assert.strictEqual(yield* sendToTalk("first", "taken"), "duplicate")
+    assert.strictEqual((yield* Effect.flip(sendToTalk("first", "late")))._tag, "SendRefused")
+    assert.strictEqual(yield* sendToTalk("go", "go"), "stored")
+    assert.deepStrictEqual(yield* Effect.provide(Talk.execute({ n: 1 }), talkWorker), [
+      "taken",
+      "rest",
+      "go",
+      "waiting"
+    ])
+  }
   yield* eventually(Effect.sync(() => parts.toSorted((a, b) => a - b)), Crashes.DEPENDENTS)
   yield* eventually(
     Effect.map(
