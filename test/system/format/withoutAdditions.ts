@@ -1,7 +1,6 @@
 /**
- * Removes from what the library writes the additions that keep the format's number: the rows of new tables and of an
- * execution with an ending, the entries of a history that no replay reads, and the new fields of six kinds of value. What
- * remains must equal the fixture.
+ * Removes from what the library writes the additions that keep the format's number: the rows of new tables, the entries
+ * of a history that no replay reads, and the new fields of six kinds of value. What remains must equal the fixture.
  */
 import { Effect, Result } from "effect"
 import type { Backend } from "effect-dgen"
@@ -103,7 +102,8 @@ const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
 const isLastFailure = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02value%00%02lastFailure/")
 
 /** These workflows of `crashes.ts` exist only to store an ending, places and mailboxes, which the first fixture cannot have. */
-const isOfLaterWorkflow = ({ key }: Backend.KeyValue): boolean => /%02(Rental|Booking|Talk)%00/.test(Dump.escape(key))
+export const isOfLaterWorkflow = ({ key }: Backend.KeyValue): boolean =>
+  /%02(Rental|Booking|Talk)%00/.test(Dump.escape(key))
 
 const EAGER_ACTIONS = /(?<=%02effect-dgen\/durable%00.*%02count%00)%02run%00%02none%00%02running%00$/
 
@@ -124,7 +124,7 @@ const countAsClaimed = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.Ke
 }
 
 export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
-  countAsClaimed(rows).filter((row) => !isLastFailure(row) && !isOfLaterWorkflow(row)).flatMap((row) => {
+  countAsClaimed(rows).filter((row) => !isLastFailure(row)).flatMap((row) => {
     const table = tableNameOf(row)
     if (table === undefined) return [row]
     return frozen.has(table) ? [{ key: row.key, value: DROP_FIELDS[table]?.(row.value) ?? row.value }] : []
