@@ -1,7 +1,7 @@
 /** Changes a server's queue directly, so that a test can store a damaged message, or lose one. */
 import { Effect } from "effect"
 import type { DgenQueue } from "effect-dgen"
-import { releaseTimer } from "../../src/internal/queue/discard.ts"
+import { releaseSender } from "../../src/internal/queue/discard.ts"
 import { formatStamp } from "../../src/internal/queue/ids.ts"
 import { queueKeys } from "../../src/internal/queue/layout.ts"
 import * as Queue from "../../src/internal/queue/queue.ts"
@@ -23,7 +23,7 @@ export const takeRaw = Effect.fnUntraced(function*(queue: DgenQueue.DgenQueue, l
   Queue.take(tx, keys, items)
   for (const { message } of items) {
     keys.onRemove(tx, message)
-    yield* releaseTimer(tx, keys, message)
+    yield* releaseSender(tx, keys, message)
   }
   if (items.length > 0) yield* keys.clearUnusedRows(tx)
   return items.map(({ attempts, message, stamp }) => ({

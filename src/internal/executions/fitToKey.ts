@@ -10,6 +10,10 @@ const MAX_NAME_LENGTH = 1_000
  * to its own result changes nothing.
  */
 export const fitToKey = (element: Tuple.Element): Tuple.Element =>
-  typeof element !== "string" || (element.length <= MAX_NAME_LENGTH && element.isWellFormed())
-    ? element
-    : `${element.slice(0, 100).toWellFormed()}#${hash("sha256", Buffer.from(element, "utf16le"))}`
+  typeof element === "string" ? shortenName(element, MAX_NAME_LENGTH) : element
+
+/** Like `fitToKey`, for a name that may have only `maxLength` code units, because it becomes part of another. */
+export const shortenName = (name: string, maxLength: number): string =>
+  name.length <= maxLength && name.isWellFormed()
+    ? name
+    : `${name.slice(0, 100).toWellFormed()}#${hash("sha256", Buffer.from(name, "utf16le"))}`

@@ -7,6 +7,7 @@ import * as Schema from "effect/Schema"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import * as Options from "../../base/options/options.ts"
 import { throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
+import { FROM_WORKFLOW } from "../../queue/workflowCalls.ts"
 import { compileEvents } from "./events.ts"
 import { compileIndexes } from "./indexes.ts"
 import type * as Model from "./model.ts"
@@ -114,6 +115,9 @@ const checkProtocol = (label: string, name: unknown, options: { readonly message
   for (const [tag, definition] of Object.entries(messages)) {
     if (!Predicate.hasProperty(definition, MessageTypeId)) {
       throw new TypeError(`${name}: the message "${tag}" must be defined with DgenServer.call, cast or info`)
+    }
+    if (tag.endsWith(FROM_WORKFLOW)) {
+      throw new TypeError(`${name}: rename the message "${tag}", because the ending "${FROM_WORKFLOW}" is reserved`)
     }
   }
 }

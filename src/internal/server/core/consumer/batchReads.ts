@@ -11,6 +11,7 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as OpenCalls from "../../storage/openCalls.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { outboxReads, prefetchHistory } from "../instance/reads.ts"
 import { likelyStateReads } from "../instance/record.ts"
@@ -50,6 +51,7 @@ export const readHeaderAndQueue = (
 /** Returns the keys that the messages will read. It stops at one that may lock, because a lock ends the batch. */
 export const keysToPrefetch = (
   server: ServerInstance,
+  tx: Attempt,
   count: number,
   envelopeAt: (index: number) => DecodedEnvelope
 ): ReadonlyArray<Uint8Array> => {
@@ -60,7 +62,8 @@ export const keysToPrefetch = (
     if (Result.isFailure(envelope)) break
     envelopes.push(envelope.success)
     const { caller, tag } = envelope.success
-    if (caller !== undefined) keys.push(server.keys.waitingKey(caller.millis, caller.instance, caller.id))
+    if (caller?.openCall !== undefined) keys.push(...OpenCalls.keysToRead(tx, server.keys, caller.openCall))
+    else if (caller !== undefined) keys.push(server.keys.waitingKey(caller.millis, caller.instance, caller.id))
     if (server.definition.messages.get(tag)?.locks !== false) break
   }
   return [...keys, ...idempotencyPrefetchKeys(server, envelopes.map(({ key }) => ({ key })))]
