@@ -7,6 +7,7 @@
  */
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { DURABLE_QUEUE_PREFIX } from "../base/platform/effectInternals.ts"
+import { REPLY_PREFIX, toCallPart } from "./callNames.ts"
 
 export interface ReservedDeferred {
   /** Begins the stored name of each deferred of this kind. */
@@ -24,14 +25,14 @@ export interface ReservedDeferred {
   /**
    * - An `input` comes from outside, even before the execution starts. An operator's retry keeps it.
    * - A `result` ends work that the execution has started, so it counts as a step, which can fail. A retry keeps a
-   *   success, and discards a failure.
+   *   success, and discards a failure. The replies to calls also depend on their messages (`retry/discardedCalls.ts`).
    */
   readonly role: "input" | "result"
 
   // --- how it is listed when it is dropped ---
 
   /** The `kind` and the `reason` of its item among an execution's leftovers. Release 0.2 must know the `kind`. */
-  readonly listedAs: { readonly kind: "activity" | "element"; readonly reason?: string }
+  readonly listedAs: { readonly kind: "activity" | "element"; readonly reason?: string; readonly isCall?: true }
   /** Whether it is listed, under its step's name, if the execution ends while a detached fork still waits for it. */
   readonly isWaitListed: boolean
 }
@@ -68,6 +69,15 @@ export const RESERVED = {
     role: "input",
     listedAs: { kind: "activity", reason: "untaken" },
     isWaitListed: false
+  },
+  /** The reply to a `DgenWorkflow.call`. A call that is still open at the end of its execution is never answered. */
+  callReply: {
+    prefix: REPLY_PREFIX,
+    toStepName: (name) => toCallPart(name)?.name ?? name,
+    describe: (name) => `the call ${formatElement(toCallPart(name)?.name ?? name)}`,
+    role: "result",
+    listedAs: { kind: "activity", isCall: true },
+    isWaitListed: true
   }
 } as const satisfies Record<string, ReservedDeferred>
 

@@ -35,9 +35,9 @@ const TONES: Readonly<Record<Exit["outcome"], Tone>> = {
 /** A row of the timeline: the attempts of an activity in their order, or one other step. */
 type Attempts = ReadonlyArray<Step>
 
-/** Identifies the row of a step. Two sleeps can have the same name. */
-const rowKey = ({ childId, kind, name, startedAt }: Step): string =>
-  JSON.stringify([kind, name, childId, kind === "sleep" && startedAt])
+/** Identifies the row of a step. Two sleeps can have the same name, and a call has the row of the wait for its reply. */
+const rowKey = ({ call, childId, kind, name, startedAt }: Step): string =>
+  JSON.stringify([kind, call?.name ?? name, childId, kind === "sleep" && startedAt])
 
 /** An open step can also be recorded, and may have ended since `open` was read. Its record then replaces it. */
 const toRows = (recorded: ReadonlyArray<Step>, open: ReadonlyArray<Step>): ReadonlyArray<Attempts> =>
@@ -137,6 +137,7 @@ const outcomeOf = (step: Step, data: ExecutionPage): { label: string; tone: Tone
   if (exit !== undefined) return { label: exit.outcome, tone: TONES[exit.outcome] }
   if (data.failures.some(isOf(step)) && !data.activities.some(isOf(step))) return { label: "failed", tone: "bad" }
   if (isFinished(data)) return { label: "unfinished", tone: "plain" }
+  if (step.call?.waitsFor === "requeue") return { label: "dead letter", tone: "bad" }
   return { label: kind === "activity" ? "running" : "waiting", tone: "busy" }
 }
 
@@ -160,7 +161,7 @@ const Row = ({ attempts, axis, data }: {
   readonly data: ExecutionPage
 }) => {
   const last = attempts.at(-1)!
-  const { attempt = 1, childId: id, childIdempotencyKey: idempotencyKey, kind, name } = last
+  const { attempt = 1, call, childId: id, childIdempotencyKey: idempotencyKey, kind, name } = last
   const { label, tone } = outcomeOf(last, data)
   const failure = data.failures.find((each) => kind === "activity" && each.name === name)
   const start = formatStart(attempts[0]!, data)
@@ -168,12 +169,20 @@ const Row = ({ attempts, axis, data }: {
     <li>
       <span class="timeline-name">
         <span class="muted">{kind}</span> {id === undefined ?
-          <span class="mono">{name}</span> :
+          <span class="mono">{call?.name ?? name}</span> :
           (
             <a class="mono" href={routeUrl("execution", { workflow: name, id })}>
               {name} {executionName({ id: `${id.slice(0, SHORT_ID_LENGTH)}…`, idempotencyKey })}
             </a>
           )}
+        {call && (
+          <span class="muted">
+            {` ${call.tag} to `}
+            <a class="mono" href={routeUrl("server", { definition: call.definition, tuid: call.tuid.text })}>
+              {call.definition} {call.tuid.text}
+            </a>
+          </span>
+        )}
         {attempt > 1 ? <span class="muted">{` attempt ${attempt}`}</span> : null}
       </span>
       <span class="timeline-track" role="img" title={start} aria-label={start}>

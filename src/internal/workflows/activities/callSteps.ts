@@ -1,0 +1,91 @@
+/**
+ * The two transactions of a `DgenWorkflow.call`: one sends its message, and the other withdraws it. Each commits with its
+ * step, like an `activityTx`, so it happens exactly once.
+ */
+import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
+import type * as Tuple from "../../../Tuple.ts"
+import { deriveIdentity } from "../../base/encoding/identity.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { type Round, toReplyName, toSendingName, toWithdrawalName } from "../../executions/callNames.ts"
+import { deliver, fromLibrary, type ReplyAddress } from "../../executions/replies.ts"
+import { toWorkflowCallId } from "../../queue/workflowCalls.ts"
+import { enqueueWorkflowCall } from "../../server/core/client/enqueue.ts"
+import { checkMessage } from "../../server/core/client/outgoingMessage.ts"
+import type { Definition } from "../../server/definition/model.ts"
+import * as OpenCalls from "../../server/storage/openCalls.ts"
+import { withServer } from "../../server/storage/serverAccess.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { type Transaction, withAttempt } from "../../store/transaction/service.ts"
+import type { Run } from "../run/runState.ts"
+import { readEntry, readState } from "../storage/layout.ts"
+import { type CallTarget, Receipt, replyOf, serverKeysOf } from "../storage/serverCalls.ts"
+import { transactionalActivity } from "./activities.ts"
+
+/** What a call sends, and to whom. */
+export interface Request {
+  readonly definition: Definition
+  readonly tuid: Tuple.Tuple
+  readonly target: CallTarget
+  readonly payload: unknown
+}
+
+/** An error of `execute` is a defect, unless the step can wait for its end, as it does for a full queue. */
+const runStep = <A, E>(
+  name: string,
+  success: Schema.Codec<A, unknown>,
+  execute: Effect.Effect<A, E, Transaction>
+): Effect.Effect<A> =>
+  transactionalActivity(
+    { name, success, execute },
+    ({ path, produce, run, task }) => run.tasks.transact(task, path, produce)
+  ) as unknown as Effect.Effect<A>
+
+const readReplyAddress = (tx: Attempt, { address }: Run, round: Round): Effect.Effect<ReplyAddress> =>
+  Effect.map(readState(tx, address), (state) => ({
+    ...address,
+    startedAt: state!.startedAt,
+    reply: toReplyName(round)
+  }))
+
+/** Enqueues the message of a round, and writes its open call. */
+export const send = (
+  run: Run,
+  round: Round,
+  { definition, payload, target, tuid }: Request
+): Effect.Effect<Receipt> => {
+  const execute = withServer(
+    definition,
+    tuid,
+    Effect.fnUntraced(function*(access) {
+      const { server, tx } = access
+      const checked = yield* Effect.fromResult(
+        checkMessage(server, ["call"], "DgenWorkflow.call", target.message, payload)
+      )
+      const caller = yield* readReplyAddress(tx, run, round)
+      // Like an idempotency key, the first part must survive a restore of the store, and so omits the start time.
+      const ofName = deriveIdentity(run.salt, caller.workflow, caller.id, "call", round.name)
+      const id = toWorkflowCallId(ofName, deriveIdentity(ofName, caller.startedAt, caller.reply))
+      // A retry by the tools of release 0.2 deletes this step, although its message was sent.
+      const earlier = yield* allReads([
+        readEntry(tx, run.address, "history", replyOf(round)),
+        OpenCalls.read(tx, server.keys, id),
+        tx.prefetch(() => OpenCalls.keysToRead(tx, server.keys, id))
+      ])
+      if (earlier[0] === undefined && earlier[1] === undefined) yield* enqueueWorkflowCall(access, id, checked, caller)
+      return { ...target, id }
+    })
+  )
+  return runStep(toSendingName(round), Receipt, execute)
+}
+
+/** Makes the reply of a round arrive: at once, unless the call's locked handler has yet to end. */
+export const withdraw = (run: Run, round: Round, receipt: Receipt): Effect.Effect<void> => {
+  const execute = withAttempt(Effect.fnUntraced(function*(tx: Attempt) {
+    if (yield* OpenCalls.update(tx, serverKeysOf(tx.prefix, receipt), receipt.id, { isLeaving: true })) return
+    // The call normally has its reply, which then stays. Otherwise release 0.2 has killed the server, and told nobody.
+    const killed = fromLibrary({ reason: "ServerKilled", mayHaveRun: true })
+    yield* deliver(tx, yield* readReplyAddress(tx, run, round), killed)
+  }))
+  return runStep(toWithdrawalName(round), Schema.Void, execute)
+}
