@@ -1,5 +1,5 @@
 import { Effect, Exit, type Layer, Schedule, Schema } from "effect"
-import { type BackendError, DgenWorkflow, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { type BackendError, DgenServer, DgenWorkflow, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { SqlClient } from "effect/sql"
 import { type Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { describe, expect, it } from "tstyche"
@@ -8,7 +8,46 @@ const Order = Workflow.make("Order", { payload: { id: Schema.String }, idempoten
 const Approval = DurableDeferred.make("approval", { success: Schema.Boolean })
 declare const token: DurableDeferred.Token
 
+class SoldOut extends Schema.TaggedError<SoldOut>()("SoldOut", {}) {}
+
+class Seats extends DgenServer.Service<Seats>()("Seats", {
+  hosted: true,
+  tuid: Schema.Tuple([Schema.String]),
+  state: Schema.Int,
+  messages: {
+    Take: DgenServer.call({ payload: { count: Schema.Int }, success: Schema.Int, error: SoldOut }),
+    Reset: DgenServer.cast()
+  }
+}) {}
+
+class Clock
+  extends DgenServer.Service<Clock>()("Clock", { state: Schema.Int, messages: { Tick: DgenServer.call() } })
+{}
+
 describe("DgenWorkflow", () => {
+  it("call has the types of its message, and needs a tuid where a client does", () => {
+    const take = { name: "take", server: Seats, message: "Take", payload: { count: 1 } } as const
+    expect(DgenWorkflow.call({ ...take, tuid: ["hamlet"] })).type.toBe<
+      Effect.Effect<
+        number,
+        SoldOut | DgenWorkflow.CallFailed,
+        WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance
+      >
+    >()
+    expect(DgenWorkflow.call).type.not.toBeCallableWith(take)
+    expect(DgenWorkflow.call).type.not.toBeCallableWith({ ...take, tuid: [1] })
+    expect(DgenWorkflow.call).type.not.toBeCallableWith({ ...take, tuid: ["hamlet"], payload: { count: "1" } })
+    expect(DgenWorkflow.call).type.not.toBeCallableWith({
+      name: "r",
+      server: Seats,
+      tuid: ["hamlet"],
+      message: "Reset"
+    })
+    expect(DgenWorkflow.call({ name: "tick", server: Clock, message: "Tick" })).type.toBeAssignableTo<
+      Effect.Effect<void, DgenWorkflow.CallFailed, unknown>
+    >()
+  })
+
   it("the layer provides Effect's engine and requires only a tenant", () => {
     expect(DgenWorkflow.layer()).type.toBe<
       Layer.Layer<WorkflowEngine.WorkflowEngine, BackendError.BackendError, Tenant.Tenant>

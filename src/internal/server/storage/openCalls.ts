@@ -53,7 +53,7 @@ const StoredCall = Schema.Struct({
   /** Whether the execution has withdrawn it, and only waits for the locked handler. */
   isLeaving: Flag,
   /** The `token` and the `count` of the loss, if the server had one when the row was written (4). */
-  afterLoss: Schema.optional(Schema.Tuple([Schema.String, Schema.Int]))
+  afterLoss: Schema.optionalKey(Schema.Tuple([Schema.String, Schema.Int]))
 })
 
 type StoredCall = typeof StoredCall.Type
@@ -127,7 +127,7 @@ export const read = (
 }
 
 const write = (tx: Attempt, keys: InboxKeys, id: string, { isHeld, ...call }: OpenCall, loss: Loss | undefined): void =>
-  OpenCalls.of(keys).set(tx, keyOf(id, { isHeld }), { ...call, afterLoss: loss && [loss.token, loss.count] })
+  OpenCalls.of(keys).set(tx, keyOf(id, { isHeld }), { ...call, ...loss && { afterLoss: [loss.token, loss.count] } })
 
 /** A part of a reply is hidden if the schemas of the host or of the caller mark it as secret. */
 const toMask = ({ masks }: OpenCall, { outcome, schema }: HandlerAnswer): ReadonlyArray<unknown> | false => {

@@ -17,7 +17,8 @@ export const refuseInActivity = (run: Run, task: Task, fiber: AnyFiber, problem:
 /** After a crash, nobody would withdraw the call, and its handler could run after the function has gone on without it. */
 export const checkCallSite = (run: Run, { fiber, task }: Site, { name }: ServerCall): Effect.Effect<void> => {
   if (task === undefined) return Effect.void
-  const problem = `the call ${formatElement(name)} is inside ${formatEvent(task.wait.key)}. Move it to the workflow's ` +
+  const problem =
+    `the call ${formatElement(name)} is inside ${formatEvent(task.wait.key)}. Move it to the workflow's ` +
     "function or to a compensation"
   return refuseInActivity(run, task, fiber, problem)
 }

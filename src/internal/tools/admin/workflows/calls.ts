@@ -49,12 +49,24 @@ export const toCallRow = (tx: Attempt, name: string, target: CallTarget, waitsFo
   deadLetterId: undefined
 })
 
-/** The open call alone would not do, because release 0.2 dead-letters a message without telling it. */
-const findDeadLetter = (tx: Attempt, keys: ServerKeys, id: string): Effect.Effect<string | undefined> =>
+const LETTER_IDS = Symbol.for("effect-dgen/admin/deadCalls")
+
+/** Returns the ids of a server's dead letters by those of their open calls. */
+const readLetterIds = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyMap<string | undefined, string>> =>
   Effect.map(
     DeadLetters.page(tx, keys, { limit: MAX_DEAD_LETTERS, cursor: undefined }),
-    ({ items }) => items.find(({ message }) => openCallOf(message) === id)?.id
+    ({ items }) => new Map(items.map(({ id, message }) => [openCallOf(message), id]))
   )
+
+/**
+ * The open call alone would not do, because release 0.2 dead-letters a message without telling it. Hundreds of calls can
+ * have one server, so the transaction reads its dead letters once.
+ */
+const findDeadLetter = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, id: string) {
+  const reads = tx.getOrCreateLocal(LETTER_IDS, () => new Map<string, ReturnType<typeof readLetterIds>>())
+  if (!reads.has(keys.prefixString)) reads.set(keys.prefixString, yield* Effect.cached(readLetterIds(tx, keys)))
+  return (yield* reads.get(keys.prefixString)!).get(id)
+})
 
 const waitOf = (call: OpenCalls.OpenCall | undefined, isStored: boolean): CallRow["waitsFor"] => {
   // A server that holds a call is always stored.
