@@ -182,8 +182,11 @@ const checkExecution = (observed: Observations, n: number, detail: Detail): Read
 /** Stops the faults, waits until every execution has ended, and returns the violations of the law. */
 export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
-    const unfinished = Tenant.transact(Admin.workflows.list({ status: ["running", "suspended"] }))
-    for (let steps = 0; steps < MAX_SETTLE_STEPS && (yield* unfinished).items.length > 0; steps++) {
+    const unfinished = Effect.map(
+      Tenant.transact(Admin.workflows.list()),
+      ({ items }) => items.filter(({ status }) => status === "running" || status === "suspended")
+    )
+    for (let steps = 0; steps < MAX_SETTLE_STEPS && (yield* unfinished).length > 0; steps++) {
       yield* Effect.sleep("10 seconds")
     }
     const problems = yield* Effect.forEach(EXECUTIONS, (n) =>
