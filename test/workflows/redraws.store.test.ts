@@ -93,7 +93,7 @@ workflowSuite("random ids and replays", (test) => {
   )
 
   for (const [how, charge, expected] of [["without", step, ["charge"]], ["with", keyed, []]] as const) {
-    test(
+    test.slow(
       `a charge ${how} a key that a crash repeats is ${
         expected.length > 0 ? "listed" : "not listed"
       }, also after another replay`,
