@@ -8,7 +8,8 @@ import { type Body, defectOf, step } from "./support.ts"
 
 type Log = Array<string>
 
-const durationOf = (parts: object): Duration.DurationObject => Reflect.get(globalThis, "Temporal").Duration.from(parts)
+const durationOf = (parts: object): { readonly weeks: number } =>
+  Reflect.get(globalThis, "Temporal").Duration.from(parts)
 
 const month = durationOf({ months: 1 })
 
