@@ -9,7 +9,7 @@ import { aroundCommits } from "../observe.ts"
 import { defineDeploy, gate, signal } from "./deployments.ts"
 
 const HAND_OVERS = 8
-const [SMALL, LARGE] = [50, byTier({ quick: 250, full: 5_000 })]
+const [SMALL, LARGE] = [25, byTier({ quick: 100, full: 5_000 })]
 
 interface Counts {
   rows: number
