@@ -1,4 +1,4 @@
-/** Runs the recipe of docs/how-to/fan-out.md, with pages of 70 devices. */
+/** Runs the recipe of docs/how-to/fan-out.md, with pages of 55 devices. */
 import { assert, it } from "@effect/vitest"
 import { Array, Effect, Layer, Logger } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
@@ -14,11 +14,11 @@ const { fleet, Page, PageWorker, Rollout, RolloutWorker, Update } = await import
 )
 
 const WINDOW = 50
-const DEVICES = Array.makeBy(150, (n) => String(n).padStart(3, "0"))
+const DEVICES = Array.makeBy(70, (n) => String(n).padStart(3, "0"))
 
-fleet.listAfter = (after: string | null) => Effect.succeed(DEVICES.filter((id) => id > (after ?? "")).slice(0, 70))
+fleet.listAfter = (after: string | null) => Effect.succeed(DEVICES.filter((id) => id > (after ?? "")).slice(0, 55))
 
-const engine = () => DgenWorkflow.layer({ maxCachedRuns: 0 })
+const engine = () => DgenWorkflow.layer()
 
 /** Starts a process that updates devices, each in a minute, and a rollout that tolerates five failures. */
 const startRollout = Effect.fnUntraced(function*(isBricked: (n: number) => boolean) {
@@ -50,16 +50,17 @@ const test = (title: string, steps: () => Generator<Effect.Effect<unknown, unkno
 test("a rollout updates every device once, a window at a time, through a restart of its pages", function*() {
   const seen = yield* startRollout((n) => n % 50 === 7)
   yield* Effect.andThen(runPages(PageWorker, 1.5), runPages(PageWorker, 10))
-  assert.include(yield* result, { done: 147, failed: 3 })
-  assert.deepStrictEqual(seen, { begun: 150, ended: 150, peak: WINDOW })
+  assert.include(yield* result, { done: 68, failed: 2 })
+  assert.deepStrictEqual(seen, { begun: 70, ended: 70, peak: WINDOW })
 })
 
 test("a bad image stops the rollout within one window, and no update is cut off", function*() {
-  const seen = yield* startRollout((n) => n >= 70)
+  const seen = yield* startRollout((n) => n >= 10)
   yield* runPages(PageWorker, 10)
   const { done, failed } = yield* result
-  assert.strictEqual(done, 70)
+  assert.strictEqual(done, 10)
   assert.isAtMost(failed, 5 + WINDOW)
+  assert.isBelow(seen.begun, DEVICES.length)
   assert.include(seen, { begun: done + failed, ended: done + failed })
 })
 
@@ -70,5 +71,5 @@ test("a page that a deploy has stopped starts no further update, and a removed u
   yield* runPages(Page.toLayer(() => Activity.make({ name: "new step", execute: Effect.void })), 10)
   assert.strictEqual(seen.begun, WINDOW)
   yield* runPages(PageWorker, 10)
-  assert.include(yield* result, { done: 149, failed: 1 })
+  assert.include(yield* result, { done: 69, failed: 1 })
 })

@@ -4,6 +4,7 @@ import { Array, Clock, Effect, Layer, Logger } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
+import { byTier } from "../support/tier.ts"
 import { importCode } from "./importCode.ts"
 import { programSource } from "./programs.ts"
 
@@ -36,12 +37,13 @@ const test = (
 
 const get = (version: string) => Tenant.transact(Admin.workflows.get("Deploy", `production/${version}`))
 
-test("250 deployments, more than a worker has slots, run one at a time in their order", function*(installs) {
-  const versions = Array.makeBy(250, String)
+test("deployments run one at a time in their order, however many wait", function*(installs) {
+  // The full size is above the number of a worker's slots.
+  const versions = Array.makeBy(byTier({ quick: 5, full: 250 }), String)
   yield* Tenant.transact(
     Effect.forEach(versions, (version) => DgenWorkflow.startTx(Deploy, { env: "production", version }))
   )
-  yield* TestClock.adjust("251 hours")
+  yield* TestClock.adjust(`${versions.length} hours`)
   assert.deepStrictEqual(installs, versions.map((version) => `${version} production ${version}`))
 })
 

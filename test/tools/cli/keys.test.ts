@@ -1,7 +1,8 @@
 /** The CLI lists concurrency keys and changes limits. */
 import { assert, it } from "@effect/vitest"
 import { Duration, Effect, Layer, Schema } from "effect"
-import { Jobs, SqliteBackend, Tenant } from "effect-dgen"
+import { DgenWorkflow, Jobs, SqliteBackend, Tenant } from "effect-dgen"
+import { Workflow } from "effect/workflow"
 import * as path from "node:path"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "./run.ts"
@@ -48,5 +49,22 @@ it.live("the CLI shows whose backlog it is, and sets and clears limits", () => {
     assert.include(yield* setLimits("--max-running=Infinity"), "any number at a time")
     yield* jobs("set-limits", "mail", "--max-running=20")
     assert.include(yield* jobs("types"), "20 at a time")
+  }).pipe(Effect.provide(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))))
+})
+
+it.live("the CLI shows the executions in progress of a workflow's keys, and sets their limit", () => {
+  const Deploy = Workflow.make("Deploy", { payload: {}, idempotencyKey: () => "a" })
+    .annotate(DgenWorkflow.Limits, { concurrencyKey: () => "prod", maxInProgressPerConcurrencyKey: 1 })
+  const filename = path.join(temporaryFolder(), "places.db")
+  const workflows = (...args: ReadonlyArray<string>) =>
+    run(["workflows", ...args, "--tenant", "app", "--store", `sqlite:${filename}`], { write: () => true })
+  const setLimit = (limit: string) =>
+    workflows("set-limits", "Deploy", "--concurrency-key=prod", `--max-in-progress=${limit}`)
+  return Effect.gen(function*() {
+    yield* Tenant.transact(DgenWorkflow.startTx(Deploy, {}))
+    assert.include(yield* setLimit("0"), ": 0 in progress.")
+    assert.match(yield* workflows("keys", "Deploy"), /RUNNING +IN PROGRESS .*\n"prod" +1 +0 +0 +0 .*a place/)
+    assert.deepInclude(yield* Effect.flip(setLimit("some")), { _tag: "InvalidOption" })
+    assert.include(yield* setLimit("null"), "those of the definition")
   }).pipe(Effect.provide(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))))
 })
