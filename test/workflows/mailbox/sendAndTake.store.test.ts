@@ -211,6 +211,15 @@ workflowSuite("taking from a mailbox", (test) => {
   )
 
   test(
+    "a close whose caller is interrupted meanwhile consumes nothing",
+    Effect.gen(function*() {
+      yield* startFlow(Effect.as(Effect.raceFirst(close, Effect.yieldNow), ""))
+      yield* Effect.andThen(send("x y"), start())
+      assert.deepStrictEqual(yield* listedAtEnd(), ["inbox 1 to 2"])
+    })
+  )
+
+  test(
     "an interrupt overtakes the values that wait, and they are listed",
     Effect.gen(function*() {
       const log: Array<string> = []
