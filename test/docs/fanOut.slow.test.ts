@@ -31,7 +31,7 @@ const startRollout = Effect.fnUntraced(function*(isBricked: (n: number) => boole
     if (isBricked(Number(device))) return yield* Effect.fail("bricked")
   }))
   yield* Layer.build(Layer.provide(Layer.merge(worker, RolloutWorker as Layer.Layer<never>), engine()))
-  yield* Tenant.transact(DgenWorkflow.startTx(Rollout, { rollout: "r", tolerated: 5 }))
+  yield* Tenant.transact(DgenWorkflow.startTx(Rollout, { rollout: "r", tolerated: 5 }) as Effect.Effect<unknown>)
   return seen
 })
 

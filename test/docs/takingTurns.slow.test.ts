@@ -41,7 +41,10 @@ test("deployments run one at a time in their order, however many wait", function
   // The full size is above the number of a worker's slots.
   const versions = Array.makeBy(byTier({ quick: 5, full: 250 }), String)
   yield* Tenant.transact(
-    Effect.forEach(versions, (version) => DgenWorkflow.startTx(Deploy, { env: "production", version }))
+    Effect.forEach(
+      versions,
+      (version) => DgenWorkflow.startTx(Deploy, { env: "production", version }) as Effect.Effect<unknown>
+    )
   )
   yield* TestClock.adjust(`${versions.length} hours`)
   assert.deepStrictEqual(installs, versions.map((version) => `${version} production ${version}`))

@@ -54,7 +54,8 @@ it.live("two workers that are killed in turn keep to the limit, and leave no pla
     assert.lengthOf(log, 2 * payloads.length)
     for (const site of SITES) {
       let inProgress = 0
-      const counts = log.filter((line) => line.includes(site)).map((line) => inProgress += /^begin/.test(line) ? 1 : -1)
+      const lines = log.filter((line) => line.includes(site))
+      const counts = lines.map((line) => inProgress += line.startsWith("begin") ? 1 : -1)
       assert.strictEqual(Math.max(...counts), PLACES, log.join("\n"))
     }
     assert.deepStrictEqual((yield* Tenant.transact(Admin.workflows.keys("Flash"))).items, [])

@@ -105,8 +105,8 @@ workflowSuite("places", (test) => {
       const interrupts = [false, true].map((unsafe) => DgenWorkflow.interruptTx(Deploy, id, { unsafe }))
       const started = DgenWorkflow.startTx(Deploy, { id: "a", env: "prod" })
       yield* transact(Effect.andThen(started, Effect.all(interrupts, { concurrency: "unbounded" })))
-      const [{ counts }] = (yield* transact(Admin.workflows.types())).items as [Admin.WorkflowRow]
-      assert.include(counts, { interrupted: 1, running: 0 })
+      const { items } = yield* transact(Admin.workflows.types())
+      assert.include(items[0]!.counts, { interrupted: 1, running: 0 })
     })
   )
 
