@@ -12,6 +12,7 @@ import {
   untilStatus,
   untilWaiting
 } from "./observe.ts"
+import { bookOf, call, startBank } from "./serverCalls/bank.ts"
 import { type Body, openGate, step, UNCACHED, workflowSuite } from "./support.ts"
 
 const APPROVALS: Record<string, (milestone: string, wait: Body) => Body> = {
@@ -39,4 +40,15 @@ workflowSuite("a second wait for a deferred", (test) => {
       })
     )
   }
+
+  test(
+    "one approval pays once in a loop whose step is a call",
+    Effect.gen(function*() {
+      yield* startBank()
+      yield* startFlow(inOrder(awaitGate, call("Pay", "a"), awaitGate, call("Pay", "b")), UNCACHED)
+      yield* Effect.all([start(), openGate(Flow, 1)])
+      assert.include((yield* untilStatus("stopped")).problem!.message, `awaits the deferred "gate" again`)
+      assert.deepStrictEqual(yield* bookOf(), ["a"])
+    })
+  )
 })
