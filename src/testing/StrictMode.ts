@@ -13,7 +13,7 @@
  * - Outside an activity, its function awaits a promise or a callback, or takes an id or random bytes from `crypto` or
  *   `SecureRandom`, or uses the store.
  * - The rounds of a loop derive one idempotency key, or it awaits a deferred again after a step.
- * - It executes a child's key with another payload, loops without ever waiting, or returns a value that cannot be stored.
+ * - It executes a child's key with another payload, or loops without ever waiting.
  * - It uses the name of an activity or a sleep twice, as in a loop or with `Effect.retry` around an activity. A replay,
  *   `Activity.retry`, and a second use after a timeout or a race has cancelled the first are allowed.
  *

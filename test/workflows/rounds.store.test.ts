@@ -17,7 +17,7 @@ import { type Body, openGate, step, UNCACHED, workflowSuite } from "./support.ts
 
 const APPROVALS: Record<string, (milestone: string, wait: Body) => Body> = {
   "the function": (_, wait) => wait,
-  "an activity": (milestone, wait) => step([], `approve ${milestone}`, wait)
+  "an activity": (milestone, wait) => step([], `approve ${milestone}`, wait as Effect.Effect<string>)
 }
 
 workflowSuite("a second wait for a deferred", (test) => {

@@ -1,4 +1,4 @@
-/** Tests that each mistake which would stop an execution fails it in strict mode, so that a test does not wait for ever. */
+/** Tests that each refusal of a guard fails the execution in strict mode, so that a test does not wait for ever. */
 import { assert } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
@@ -28,8 +28,7 @@ const MISTAKES: Record<string, readonly [Body, message: string]> = {
   "a use of the store whose refusal is caught": [Effect.catchCause(useStore, () => Effect.succeed("")), "uses Tenant"],
   "a reused name": [inOrder(step([], "charge"), step([], "charge")), "is called again"],
   "a reused key of a provider": [inOrder(withKey("charge 1"), withKey("charge 2")), "derives the idempotency key"],
-  "two payloads for one child": [inOrder(ship("book"), ship("pen")), OTHER_PAYLOAD],
-  "a result that cannot be stored": [Effect.succeed(1) as unknown as Body, "the result"]
+  "two payloads for one child": [inOrder(ship("book"), ship("pen")), OTHER_PAYLOAD]
 }
 
 for (const [mistake, [body, message]] of Object.entries(MISTAKES)) {
