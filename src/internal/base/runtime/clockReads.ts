@@ -67,7 +67,10 @@ const interceptReads = <A>(owner: object | undefined, name: string, onRead: (val
     around: (read, [site]) => isInApplication(site) ? onRead(read() as A) : read()
   })
   // Fake timers can assign the property meanwhile.
-  Object.defineProperty(owner, name, { get, set: (value) => void (original.value = value) })
+  const set = (value: unknown): void => {
+    original.value = value
+  }
+  Object.defineProperty(owner, name, { get, set })
   return () => Object.defineProperty(owner, name, original)
 }
 
