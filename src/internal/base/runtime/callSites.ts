@@ -47,19 +47,20 @@ export const formatSite = (site: CallSite | undefined): string =>
 /** Returns whether a place is in an installed package. In a bundle, none is. */
 export const isInPackage = ({ scriptName }: CallSite): boolean => /[\\/]node_modules[\\/]/.test(scriptName)
 
-type Callback = () => Effect.Effect<void>
+type Callback = () => Effect.Effect<unknown>
 
-const success = Effect.sync(constVoid)
-const failure = Effect.suspend(() => Effect.fail({ _tag: "Probe" as const }))
+const error = { _tag: "Probe" as const }
+const success: Effect.Effect<unknown> = Effect.sync(constVoid)
+const failure = Effect.failSync(() => error)
 
 /** The ways in which a function gives Effect a callback. A callback that is missing here counts as a library's. */
-const USES: ReadonlyArray<(callback: Callback) => Effect.Effect<unknown, unknown>> = [
+const USES: ReadonlyArray<(callback: Callback) => Effect.Effect<unknown, object>> = [
   // The engine calls the workflow's function itself with this.
   suspendUserEffect,
   Effect.sync,
   Effect.suspend,
   (callback) => Effect.try(callback),
-  (callback) => Effect.try({ try: callback, catch: constVoid }),
+  (callback) => Effect.try({ try: callback, catch: () => error }),
   (callback) => Effect.fn(callback)(),
   (callback) => Effect.map(success, callback),
   (callback) => Effect.flatMap(success, callback),
@@ -79,10 +80,10 @@ const USES: ReadonlyArray<(callback: Callback) => Effect.Effect<unknown, unknown
   (callback) => Effect.catchTag(failure, "Probe", callback),
   (callback) => Effect.catchTags(failure, { Probe: callback }),
   (callback) => Effect.orElseSucceed(failure, callback),
-  (callback) => Effect.mapError(failure, callback),
+  (callback) => Effect.mapError(failure, callback as () => object),
   (callback) => Effect.tapError(failure, callback),
   (callback) => Effect.tapCause(failure, callback),
-  ...[success, failure].flatMap((effect: Effect.Effect<void, unknown>) => [
+  ...[success, failure].flatMap((effect: Effect.Effect<unknown, object>) => [
     (callback: Callback) => Effect.match(effect, { onFailure: callback, onSuccess: callback }),
     (callback: Callback) => Effect.matchEffect(effect, { onFailure: callback, onSuccess: callback })
   ])
