@@ -73,7 +73,7 @@ export interface DeadLetter {
   readonly id: string
   /** The tag of the message, or `undefined` if the message cannot be decoded. */
   readonly tag: string | undefined
-  /** Whether the message is a call, which `requeueAll` leaves in place. */
+  /** Whether the message is a call, which `requeueAll` leaves in place unless a workflow waits for it. */
   readonly isCall: boolean
   /**
    * The encoded payload, or `undefined` if the message cannot be decoded. Parts that any version of the application
@@ -295,7 +295,8 @@ const runStep = <A>(queue: DgenQueue, body: (tx: Attempt, keys: QueueKeys) => Ef
 /**
  * Moves the dead letters that exist when the operation starts to the end of the queue, except calls. Returns the number of
  * each. A message that is dead-lettered again in the meantime is not requeued a second time. {@link requeue} also moves a
- * call, and says what to check first.
+ * call, and says what to check first. A `DgenWorkflow.call` is moved like a cast, unless it has held the lock or its reason is
+ * `ImpureHandler`.
  *
  * The operation runs its own transactions, of up to 100 dead letters each, so it is not atomic. Fails with `BackendError`.
  *

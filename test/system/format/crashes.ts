@@ -16,6 +16,7 @@ import { CleanerCursor } from "../../../src/internal/jobs/maintenance/cleaner.ts
 import { digestOfId, ResultReaders } from "../../../src/internal/jobs/storage/parents.ts"
 import { ReconcilerCursor } from "../../../src/internal/server/hosting/reconciler.ts"
 import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { Losses } from "../../../src/internal/server/storage/openCalls.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { recordDenial, runMutation } from "../../../src/internal/tools/admin/audit/auditedMutation.ts"
 import { auditOperations } from "../../../src/internal/tools/admin/audit/operations.ts"
@@ -202,6 +203,57 @@ const mailboxes = inProcess(
   Layer.build(talkWorker)
 )
 
+export class Usher extends DgenServer.Service<Usher>()("Usher", {
+  hosted: true,
+  state: Schema.Array(DgenServer.From),
+  messages: {
+    Ask: DgenServer.call({ success: Schema.String }),
+    Wait: DgenServer.call({ success: Schema.String }),
+    Admit: DgenServer.cast()
+  }
+}) {}
+
+export const usherHost = Usher.layerHost(Usher.behaviour({
+  init: Effect.succeed([]),
+  handlers: {
+    Ask: (_, line) => DgenServer.reply("asked", line),
+    Wait: (_, line, { from }) => DgenServer.noReply([...line, from]),
+    Admit: (_, line) =>
+      Effect.as(Effect.forEach(line, (from) => Usher.replyTo(from, Exit.succeed("admitted"))), DgenServer.noReply([]))
+  }
+}))
+
+export const Visit = Workflow.make("Visit", { ...workflow, success: Schema.Array(Schema.String) })
+
+const callUsher = (name: string, door: string, message: "Ask" | "Wait") =>
+  Effect.catch(
+    DgenWorkflow.call({ name, server: Usher, tuid: [door], message }),
+    ({ reason }) => Effect.succeed(reason)
+  )
+
+/** More calls than a kill fails in its own commit. */
+const CROWD = Array.from({ length: 17 }, (_, n) => callUsher(`${n}`, "back", "Ask"))
+
+export const visitWorker = Visit.toLayer(({ n }) =>
+  Effect.all(
+    n === 1
+      ? [callUsher("ask", "front", "Ask"), callUsher("wait", "front", "Wait")]
+      : n === 2
+      ? [callUsher("ask", "front", "Ask")]
+      : CROWD,
+    { concurrency: "unbounded" }
+  )
+).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+export const killBackDoor = Effect.flatMap(Usher.client({ tuid: ["back"] }), (usher) => usher.kill)
+
+/** One call is answered, one is held and one is queued. Those of the third execution are lost, and have yet to be failed. */
+const calls = Effect.all([
+  inProcess(Layer.build(Layer.merge(usherHost, visitWorker)), transact(DgenWorkflow.startTx(Visit, { n: 1 }))),
+  inProcess(Layer.build(visitWorker), ...[2, 3].map((n) => transact(DgenWorkflow.startTx(Visit, { n })))),
+  crashAfter(nameOf(Losses), killBackDoor)
+])
+
 // --- servers ---
 
 export class Board extends DgenServer.Service<Board>()("Board", {
@@ -379,5 +431,6 @@ export const scenario = Effect.all([
   stoppedExecutions,
   ending,
   places,
-  mailboxes
+  mailboxes,
+  calls
 ])

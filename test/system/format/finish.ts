@@ -105,6 +105,17 @@ const finishCrashed = Effect.gen(function*() {
       "waiting"
     ])
   }
+  // Nor calls to servers.
+  if (items.some(({ workflow }) => workflow === "Visit")) {
+    const { killBackDoor, Usher, usherHost, Visit, visitWorker } = Crashes
+    yield* Effect.andThen(killBackDoor, Scenario.transact(Usher.castTx("Admit", { tuid: ["front"] })))
+    const results = Effect.forEach([1, 2, 3], (n) => Effect.map(Visit.execute({ n }), (all) => [...new Set(all)]))
+    assert.deepStrictEqual(yield* Effect.provide(results, [usherHost, visitWorker]), [
+      ["asked", "admitted"],
+      ["asked"],
+      ["ServerKilled"]
+    ])
+  }
   yield* eventually(Effect.sync(() => parts.toSorted((a, b) => a - b)), Crashes.DEPENDENTS)
   yield* eventually(
     Effect.map(

@@ -91,7 +91,7 @@ workflowSuite("costs of calls", (test) => {
         return link.roundTrips.at(-1)
       }, Effect.provideContext(context))
       const kill = yield* roundTripsOf(Effect.flatMap(Counter.client(ONE), (client) => client.kill))
-      const server = yield* Effect.provideContext(Solo.start(solo), context)
+      const server = yield* Effect.provideContext(Solo.start(solo, { tuid: ["solo"] }), context)
       const terminate = yield* roundTripsOf(server.priorityCall("Close"))
       assert.deepStrictEqual({ kill, terminate }, { kill: 0, terminate: 0 })
     })

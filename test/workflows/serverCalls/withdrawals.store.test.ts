@@ -183,6 +183,7 @@ workflowSuite("withdrawn calls", (test) => {
       yield* missReply(untilGate(call("Pay", "a")))
       assert.strictEqual(yield* outcomeOf(), "open")
       yield* assertListed(MISSED)
+      assert.include((yield* Observe.detailOf()).unsettled!.advice, "Effect.uninterruptible")
     })
   )
 
@@ -235,6 +236,17 @@ workflowSuite("withdrawn calls", (test) => {
         assert.strictEqual(yield* Effect.andThen(world.provider.open, outcomeOf(n)), "interrupted")
       }
       assert.deepStrictEqual([yield* bookOf(), yield* listedOf(2)], [["a", "b", "-b"], []])
+      yield* assertListed(MISSED)
+    })
+  )
+
+  test(
+    "an execution that is terminated while it awaits a locked handler names that call",
+    Effect.gen(function*() {
+      const world = yield* startBank(slowProvider())
+      yield* Effect.all([startFlow(undoable("a", call("Charge", "a"))), start(), untilCall("lock")])
+      yield* transact(DgenWorkflow.interruptTx(Flow, { key: "1" }, { unsafe: true }))
+      yield* Effect.all([untilCall("lock"), Observe.terminate, outcomeOf(), world.provider.open])
       yield* assertListed(MISSED)
     })
   )

@@ -9,7 +9,7 @@ import { RESERVED } from "../../executions/reservedDeferreds.ts"
 import type { Run } from "../run/runState.ts"
 import type { ServerCall } from "../run/watchers.ts"
 import type { Leftover } from "../storage/layout.ts"
-import { listSentCalls } from "../storage/serverCalls.ts"
+import { listSentCalls, type SentCall } from "../storage/serverCalls.ts"
 
 export const toCallItem = (name: string): Leftover => ({
   ...RESERVED.callReply.listedAs,
@@ -36,17 +36,20 @@ const hasMissedAny = (latest: ServerCall): boolean => {
   return false
 }
 
-/** Returns the calls that a forced retry has let go on, and that the function has not reached again. */
-const listUnreached = ({ history, lease, loop }: Run): ReadonlyArray<Leftover> =>
-  // The run of a terminated execution may not have replayed the function.
-  lease.state?.isTerminated === true ? [] : listSentCalls(history.entries)
-    .filter(({ reply, replyKey, sendingKey }) =>
-      (reply === undefined || reply._tag === "Success") && !loop.isKnown(sendingKey) && !loop.isKnown(replyKey)
-    )
-    .map(({ name }) => toCallItem(name))
+/** Whether a forced retry has let a call go on, and the function has not reached it again. */
+const isUnreached = ({ loop }: Run, { reply, replyKey, sendingKey }: SentCall): boolean =>
+  (reply === undefined || reply._tag === "Success") && !loop.isKnown(sendingKey) && !loop.isKnown(replyKey)
+
+/** Whether a call was withdrawn too late. Without a reply, its locked handler has yet to end. */
+const isWithdrawnLate = (_: Run, { isWithdrawn, reply }: SentCall): boolean =>
+  isWithdrawn && (reply === undefined || mayBeInEffect(reply))
 
 /** After a failure or an interrupt, only `withCompensation` says that a call needs undoing (`cutOffs.ts`). */
-export const listMissedCalls = (run: Run, hasSucceeded: boolean): ReadonlyArray<Leftover> => [
-  ...hasSucceeded ? run.calls.values().filter(hasMissedAny).map(({ name }) => toCallItem(name)) : [],
-  ...listUnreached(run)
-]
+export const listMissedCalls = (run: Run, hasSucceeded: boolean): ReadonlyArray<Leftover> => {
+  // The run of a terminated execution may not have replayed the function, so only the history can tell.
+  const isListed = run.lease.state?.isTerminated === true ? isWithdrawnLate : isUnreached
+  return [
+    ...hasSucceeded ? run.calls.values().filter(hasMissedAny) : [],
+    ...listSentCalls(run.history.entries).filter((call) => isListed(run, call))
+  ].map(({ name }) => toCallItem(name))
+}
