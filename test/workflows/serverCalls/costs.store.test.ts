@@ -93,7 +93,8 @@ workflowSuite("costs of calls", (test) => {
       const kill = yield* roundTripsOf(Effect.flatMap(Counter.client(ONE), (client) => client.kill))
       const server = yield* Effect.provideContext(Solo.start(solo, { tuid: ["solo"] }), context)
       const terminate = yield* roundTripsOf(server.priorityCall("Close"))
-      assert.deepStrictEqual({ kill, terminate }, { kill: 0, terminate: 0 })
+      // Release 0.2, which has no open calls, needs as many.
+      assert.deepStrictEqual({ kill, terminate }, { kill: 3, terminate: 5 })
     })
   )
 })

@@ -115,7 +115,7 @@ export interface From {
   readonly process: Uint8Array
   readonly id: number
   readonly sentAtMillis: number
-  /** Present, together with `messageId`, only if the call has an idempotency key. */
+  /** A call with an idempotency key has both. A workflow's call has only `messageId`, and a suffix on its `server`. */
   readonly idempotencyKey?: string
   readonly messageId?: string
 }

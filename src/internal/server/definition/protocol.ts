@@ -350,7 +350,8 @@ export type LockedOutcomeOf<Message, State, Name extends string> =
  *
  * - `from`: the caller, if the message is a call.
  * - `attempt`: the number of this delivery attempt.
- * - `id`: the message's id, which no other message has. It is the same on every attempt, and after a restore.
+ * - `id`: the message's id, which no other message has. It is the same on every attempt, and after a restore. The
+ *   locked handlers of all messages of one `DgenWorkflow.call` get one `id`, whichever attempt or retry has sent them.
  * - `tuid`: the server's tuid.
  * - `timer`: the id and due time of the timer that sent the message, if any.
  *
