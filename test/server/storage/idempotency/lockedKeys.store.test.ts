@@ -127,6 +127,12 @@ const editRecord = Effect.gen(function*() {
   return { record, save }
 })
 
+/** Deletes the key's record, as the end of its retention does. */
+const forgetRecord = Effect.flatMap(
+  serverKeys(tuid, "Wallet"),
+  (keys) => Tenant.transact(withAttempt((tx) => Effect.sync(() => Records.of(keys).clear(tx, [KEY]))))
+)
+
 storeSuite((name, backend) => {
   const test = makeTests(backend, "locked keys")
 
@@ -280,6 +286,45 @@ storeSuite((name, backend) => {
         })
       )
     }
+
+    /** Makes a dead letter, and requeues it after its key was forgotten, while no host runs. */
+    const requeueAfterRetention = Effect.fnUntraced(function*(how: "has expired" | "was freed by release 0.2") {
+      const shop = yield* setUp()
+      yield* Effect.andThen(shop.pay, shop.stopHost)
+      const { record, save } = yield* editRecord
+      assert(record._tag === "Done")
+      yield* how === "has expired" ? forgetRecord : save({ ...record, _tag: "Free", lockRetentionMillis: undefined })
+      assert.strictEqual(yield* shop.result, "Unknown")
+      yield* requeue
+      return shop
+    })
+
+    for (const how of ["has expired", "was freed by release 0.2"] as const) {
+      test(
+        `a requeue uses a key again that ${how}`,
+        Effect.gen(function*() {
+          const { assertKept, control, pay, result, startHost } = yield* requeueAfterRetention(how)
+          assert.strictEqual(yield* result, "Waiting")
+          const retry = yield* Effect.forkChild(pay)
+          control.provider = "answers"
+          yield* startHost
+          assert.strictEqual(yield* Fiber.join(retry), 100)
+          yield* assertKept(100)
+          assert.closeTo(yield* remainingDays, 2, 0.01)
+        })
+      )
+    }
+
+    test(
+      "a key that a requeue has used again stays used if the message fails before it takes the lock again",
+      Effect.gen(function*() {
+        const { assertKept, control, startHost } = yield* requeueAfterRetention("has expired")
+        control.handler = "throws"
+        yield* Effect.andThen(startHost, deadLetterId)
+        yield* assertKept("DeadLettered")
+        assert.closeTo(yield* remainingDays, 2, 0.01)
+      })
+    )
 
     test(
       "a requeued message that fails again keeps its key, and the retention starts again",
