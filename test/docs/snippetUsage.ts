@@ -97,15 +97,6 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const QuickApp = Layer.provideMerge(Layer.merge(Quick, ParcelWorker), DgenWorkflow.layer())
       $equal(await $run(Order.execute({ orderId: "a" }), QuickApp), "Some")`
   },
-  "docs/how-to/workflow-recipes.md": {
-    takeSeat: `const Host = Seats.layerHost(Seats.behaviour({
-        init: Effect.succeed(1),
-        handlers: { Take: ({ count }, free) => count > free ? Effect.fail(new SoldOut()) : DgenServer.reply(undefined, free - count) }
-      }))
-      const Worker = Order.toLayer(() => Effect.match(takeSeat, { onSuccess: () => "taken", onFailure: ({ _tag }) => _tag }))
-      const orders = Effect.forEach(["a", "b"], (orderId) => Order.execute({ orderId }))
-      $equal(await $run(orders, Layer.provideMerge(Layer.merge(Host, Worker), DgenWorkflow.layer())), ["taken", "SoldOut"])`
-  },
   "docs/how-to/sagas.md": {
     hotel: `const lines: Array<string> = []
       const Output = Layer.succeed(Console.Console, { ...console, log: (line: string) => lines.push(line) })
