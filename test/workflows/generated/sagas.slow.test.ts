@@ -11,6 +11,7 @@ import { HOUR } from "./sagas/journal.ts"
 import { generateWithMistake, MISTAKES } from "./sagas/mistakes.ts"
 import { format, GATE_SEEDS, generate, NEW_STEP, type Node, nodesOf, REUSED_NAME, type Saga } from "./sagas/program.ts"
 import { runSaga } from "./sagas/run.ts"
+import { GATE_CALL_SEEDS, generateWithCalls } from "./sagas/serverCalls.ts"
 
 /** Asserts that a saga violates nothing, and returns the number of its commits. */
 const verify = Effect.fnUntraced(function*(saga: Saga) {
@@ -50,6 +51,18 @@ describe("generated sagas", () => {
     assert.includeMembers(sagas.map(({ graceMillis }) => graceMillis), [undefined, 0, 500])
   })
 
+  it("the fixed seeds of the gate call a server in every way", () => {
+    const sagas = Array.range(1, GATE_CALL_SEEDS).map(generateWithCalls)
+    const calls = sagas.flatMap(({ root }) => nodesOf(root)).filter((node) => node.kind === "serverCall")
+    assert.includeMembers(calls.map(({ message }) => message), ["Pay", "Hold", "Charge"])
+    for (const option of ["guard", "isRetried", "paysBill", "timeoutMillis"] as const) {
+      assert.includeMembers(calls.map((call) => Boolean(call[option])), [true, false], option)
+    }
+    for (const option of ["compensates", "removesLetters", "killMillis"] as const) {
+      assert.includeMembers(sagas.map(({ bank }) => Boolean(bank![option])), [true, false], option)
+    }
+  })
+
   for (const seed of seeds(byTier({ quick: GATE_SEEDS, full: 300 }))) {
     it.live(`an ended saga owes nothing, through cancellations, crashes, bad deploys and an operator's retries (seed ${seed})`, () =>
       verify(generate(seed)))
@@ -58,6 +71,11 @@ describe("generated sagas", () => {
   for (const seed of seeds(byTier({ quick: GATE_CHILD_SEEDS, full: 200 }))) {
     it.live(`no child outlives its parent's fallback or clean-up, through timeouts, races and failures (seed ${seed})`, () =>
       verify(generateWithChildren(seed)))
+  }
+
+  for (const seed of seeds(byTier({ quick: GATE_CALL_SEEDS, full: 200 }))) {
+    it.live(`calls and takes lose no payment and double none, through kills, dead letters and retries (seed ${seed})`, () =>
+      verify(generateWithCalls(seed)))
   }
 
   for (const seed of seeds(MISTAKES.length * byTier({ quick: 4, full: 20 }))) {

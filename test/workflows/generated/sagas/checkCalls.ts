@@ -130,6 +130,7 @@ export const findInCalls = (saga: Saga, journal: ReadonlyArray<Entry>, hasCrashe
     const request = requests.find((node) => node.name === name)
     const isCalm = !hasCrashed && !fault?.isDeploy && !(cancel?.isUnsafe && execution === "a")
     const context = { before: historyOf(journal.slice(0, index), execution, name), request, isCalm }
+    if (nodesOf(root).some((node) => node.kind === "serverCall" && node.name === name)) return []
     // An ordinary activity has none of the promises of a request.
     if (entry.kind === "send" && request === undefined) return []
     if (!isCall(entry)) return listViolated(subject, rulesOfReport(entry, context))

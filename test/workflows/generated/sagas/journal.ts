@@ -20,8 +20,8 @@ export interface Call {
 }
 
 /**
- * What a workflow's function has received from `compensable`, that it has `received` a child's success, or that it has added
- * its finalizer. Replays repeat these.
+ * What a workflow's function has received from `compensable` or from a server, that it has `received` a child's success, has
+ * `taken` a bill, or has added its finalizer. Replays repeat these. Or that a mailbox has `stored` a bill.
  * Or what the operator has learned about a node: that a command has `returned` its request with these `keys`, or that the
  * tools have `listed` it. The operator has then undone it, or the provider's search has not shown it.
  */
@@ -32,6 +32,8 @@ export interface Report {
     | "noAnswer"
     | "received"
     | "finalizer"
+    | "stored"
+    | "taken"
     | "returned"
     | "listed"
     | "undoneByHand"

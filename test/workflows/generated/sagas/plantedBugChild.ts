@@ -10,9 +10,14 @@ applyPatches([bug])
 const { Effect } = await import("effect")
 const { GATE_SEEDS, generate } = await import("./program.ts")
 const { GATE_CHILD_SEEDS, generateWithChildren } = await import("./children.ts")
+const { GATE_CALL_SEEDS, generateWithCalls } = await import("./serverCalls.ts")
 const { runSaga } = await import("./run.ts")
 
-const [lastSeed, sagaOf] = bug.needsChildren ? [GATE_CHILD_SEEDS, generateWithChildren] : [GATE_SEEDS, generate]
+const [lastSeed, sagaOf] = ({
+  plain: [GATE_SEEDS, generate],
+  children: [GATE_CHILD_SEEDS, generateWithChildren],
+  calls: [GATE_CALL_SEEDS, generateWithCalls]
+} as const)[bug.sagas ?? "plain"]
 
 for (let seed = 1; seed <= lastSeed; seed++) {
   const { violations } = await Effect.runPromise(runSaga(sagaOf(seed)))

@@ -29,6 +29,19 @@ export interface Booking {
   readonly guard: boolean
 }
 
+/** A `DgenWorkflow.call` of the server in `bank.ts`. `guard` puts `Effect.uninterruptible` around it and its compensation. */
+export interface ServerCall {
+  readonly kind: "serverCall"
+  readonly name: string
+  readonly message: "Pay" | "Hold" | "Charge"
+  readonly timeoutMillis: number | undefined
+  readonly guard: boolean
+  /** Whether `Activity.retry` repeats it once, unless it may have run. */
+  readonly isRetried: boolean
+  /** Whether it first takes a bill from the mailbox. It is skipped if none arrives. */
+  readonly paysBill: boolean
+}
+
 /** `ship` is an activity that has no compensation. */
 export interface Plain {
   readonly kind: "ship" | "sleep"
@@ -80,7 +93,7 @@ export interface Child {
     | "forkBesideRelease"
 }
 
-export type Node = Request | Booking | Take | Plain | Choice | Group | Child
+export type Node = Request | Booking | ServerCall | Take | Plain | Choice | Group | Child
 
 /** Stands for the parent in the name of a shared child. It begins like the second order, whose answers that child gets. */
 export const SHARED = "b-shared"
@@ -124,6 +137,17 @@ export interface Saga {
   /** The `InterruptGrace` of the orders and their children. */
   readonly graceMillis?: number | undefined
   readonly orders: ReadonlyArray<Order>
+  /** Present if the saga calls a server. */
+  readonly bank?: {
+    /** Without compensations, an operator can retry an execution that has failed. */
+    readonly compensates: boolean
+    /** Whether the operator removes dead letters, instead of requeueing them. */
+    readonly removesLetters: boolean
+    /** When the operator kills the server of the second order. */
+    readonly killMillis: number | undefined
+    /** The pause before each bill. */
+    readonly billMillis: ReadonlyArray<number>
+  }
   /**
    * The cancellation of the first order. With the number 0, it precedes the first run. `terminateMillis` later, the operator
    * tries to terminate that order, whatever it is doing.
