@@ -52,7 +52,10 @@ test("a conversation answers each message once, and ends after a quiet day", Cha
 test("an interrupted conversation answers the messages that wait", ChatWorker, function*(lines) {
   yield* Effect.andThen(post("1", message("a")), pass("1 hour"))
   const id = yield* Chat.executionId({ chatId: "1" })
-  const sendAndInterrupt = Effect.all([sendAndStart("1", message("b")), DgenWorkflow.interruptTx(Chat, id)])
+  const sendAndInterrupt = Effect.all([
+    sendAndStart("1", message("b")) as Effect.Effect<void>,
+    DgenWorkflow.interruptTx(Chat, id)
+  ])
   yield* Effect.andThen(Tenant.transact(sendAndInterrupt), pass("1 hour"))
   assert.deepStrictEqual([lines, yield* chats], [["a", "b"], ["1 interrupted"]])
 })

@@ -8,6 +8,7 @@
 import { Effect, Layer, Option, Random, Schema } from "effect"
 import { Admin, DgenWorkflow, DurableMailbox, Tenant } from "effect-dgen"
 import { Activity, Workflow, type WorkflowEngine } from "effect/workflow"
+import { getOrCreate } from "../../../src/internal/base/collections/getOrCreate.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 
@@ -90,7 +91,7 @@ const isAccepted = <E, R>(send: Effect.Effect<unknown, E | DurableMailbox.SendRe
 export const work = (observed: Observations, maxCachedRuns: number) => {
   const chat = Chat.toLayer(({ n }) =>
     Effect.asVoid(RECEIVERS[n % RECEIVERS.length]!((name, value) => {
-      const note = () => observed.steps.getOrInsert(`${n} ${value}`, new Set()).add(name)
+      const note = () => getOrCreate(observed.steps, `${n} ${value}`, () => new Set()).add(name)
       return Activity.make({ name, execute: Effect.andThen(Effect.sync(note), pause(800)) })
     }))
   )

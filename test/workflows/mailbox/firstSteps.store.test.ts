@@ -113,7 +113,9 @@ workflowSuite("the first step of a mailbox's value", (test) => {
     ],
     "a send is a first step": [
       [],
-      Effect.forever(Effect.flatMap(takeInTime, (next) => Effect.orDie(send(`${next}`, Inbox, Child)) as Code))
+      Effect.forever(
+        Effect.flatMap(takeInTime, (next) => Effect.orDie(send(`${next}`, Inbox, Child)) as Effect.Effect<unknown>)
+      )
     ],
     "a stream whose consumer has handled its values in another fiber lists nothing": [
       [],

@@ -53,6 +53,8 @@ const sender = Effect.forEach(
 if (import.meta.main) {
   const [role, store] = process.argv.slice(2)
   process.stdin.on("end", () => process.exit()).resume()
-  const program = role === "worker" ? Layer.launch(worker) : Effect.andThen(sender, Effect.never)
+  const program: Effect.Effect<never, unknown, Layer.Success<ReturnType<typeof engine>>> = role === "worker"
+    ? Layer.launch(worker)
+    : Effect.andThen(sender, Effect.never)
   await Effect.runPromise(Effect.provide(program, engine(store!)))
 }

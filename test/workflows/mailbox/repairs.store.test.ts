@@ -84,7 +84,7 @@ workflowSuite("an operator's commands and mailboxes", (test) => {
         const first = yield* startFlow(inOrder(receive, awaitGate))
         yield* Effect.all([send("x y"), start(), untilWaiting(Gate.name), first.stop, stopByDeploy, terminate])
         yield* startFlow(awaitGate)
-        assert.deepStrictEqual(yield* listedAtEnd(), listed)
+        assert.deepStrictEqual(yield* listedAtEnd(), [...listed])
       })
     )
   }

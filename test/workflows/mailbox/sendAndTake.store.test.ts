@@ -21,7 +21,17 @@ import {
   untilWaiting,
   withAndWithoutCache
 } from "../observe.ts"
-import { countRows, defectOf, Gate, openGate, startProcess, step, UNCACHED, workflowSuite } from "../support.ts"
+import {
+  type Body,
+  countRows,
+  defectOf,
+  Gate,
+  openGate,
+  startProcess,
+  step,
+  UNCACHED,
+  workflowSuite
+} from "../support.ts"
 import { close, Control, Inbox, listedAtEnd, send, take, to, untilEnded, untilTaken } from "./support.ts"
 
 const takeMany = (count: number) => Effect.map(Effect.replicateEffect(take, count), (values) => values.join())
@@ -136,7 +146,7 @@ workflowSuite("sending to a mailbox", (test) => {
         const refused = yield* Effect.andThen(close, Effect.orDie(send("y")))
         return yield* Effect.as(awaitGate, [first, refused].join())
       })
-      const { counts } = yield* startFlow(body, UNCACHED)
+      const { counts } = yield* startFlow(body as Body, UNCACHED)
       yield* Effect.andThen(start(), untilWaiting(Gate.name))
       assert.deepStrictEqual([yield* finish(), counts.runs > 1], ["storedBeforeStart,closed", true])
     })
