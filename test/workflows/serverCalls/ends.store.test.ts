@@ -1,7 +1,7 @@
 /** Tests that the end of a server fails the calls that it loses, however many there are, and also after a crash. */
 import { assert } from "@effect/vitest"
-import { Array, Effect, Fiber, Latch } from "effect"
-import { Admin, Tenant } from "effect-dgen"
+import { Array, Effect, Fiber, Latch, type Scope } from "effect"
+import { Admin, type Backend, Tenant } from "effect-dgen"
 import * as Executions from "../../../src/internal/executions/signals.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import * as OpenCalls from "../../../src/internal/server/storage/openCalls.ts"
@@ -17,7 +17,9 @@ import { Bank, bookOf, call, MAIN, makeWorld, outcomeOf, release, startBank, unt
 
 const { transact } = Tenant
 
-const ENDS = {
+type End = Effect.Effect<unknown, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+
+const ENDS: Record<"kill" | "purge" | "terminate", End> = {
   kill: Effect.flatMap(Bank.client(MAIN), (bank) => bank.kill),
   purge: Effect.asVoid(Bank.purge({ prefix: ["main"] })),
   terminate: Effect.andThen(transact(Bank.castTx("Close", MAIN)), startBank())
@@ -43,7 +45,13 @@ const storeHeldCalls = (count: number) =>
           numbers,
           Effect.fnUntraced(function*(n) {
             const address = { workflow: "Waiter", id: `${n}` }
-            const state = yield* StateMachine.create(tx, address, { value: null, mask: false }, undefined, {} as never)
+            const state = yield* StateMachine.create(
+              tx,
+              address,
+              { value: null, mask: false, salt: "" },
+              undefined,
+              {} as never
+            )
             Executions.writeState(tx, address, state, { status: "suspended" })
             const caller = { ...address, startedAt: state.startedAt, reply: "DgenCall/reply/1.1/hold" }
             OpenCalls.OpenCalls.of(keysOf(tx)).set(tx, ["held", `${n}`], caller)
