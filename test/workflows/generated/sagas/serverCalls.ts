@@ -49,7 +49,11 @@ export const generateWithCalls = (seed: number): Saga => {
   }
   const converted = convert(saga.root, true)
   const isEmpty = !nodesOf(converted).some(({ kind }) => kind === "serverCall")
-  const root: Node = isEmpty ? { kind: "all", name: "s98", parts: [toCall("s99", true), converted] } : converted
+  const steps: Node = isEmpty ? { kind: "all", name: "s98", parts: [toCall("s99", true), converted] } : converted
+  // Few sagas have a race, and only without compensations does the list of missed replies alone protect its loser.
+  const rival = (name: string): Node => ({ ...toCall(name, false), message: "Pay", guard: false })
+  const race = (): Node => ({ kind: "race", name: "s95", parts: [rival("s96"), rival("s97")] })
+  const root: Node = !compensates && seed % 2 === 0 ? { kind: "sequence", name: "s94", parts: [race(), steps] } : steps
   const answersOf = ({ kind, name }: Node) =>
     kind !== "serverCall" ? [] : [
       [`send ${name}`, random.chance(0.5) ? pick(...SCRIPTS) : []] as const,
