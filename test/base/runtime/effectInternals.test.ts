@@ -131,6 +131,16 @@ describe("fibers and default services", () => {
     assert.deepStrictEqual(seen, [false, false, true, true])
   })
 
+  it("under a hook, a fiber shows that it runs a finalizer for a success, and other uninterruptible code does not", () => {
+    const seen: Array<boolean> = []
+    const look = Effect.withFiber((fiber) => Effect.sync(() => void seen.push(Internals.isFinalizing(fiber))))
+    const inScope = Effect.scoped(Effect.andThen(Effect.addFinalizer(() => look), look))
+    const code = Effect.all([Effect.ensuring(look, look), inScope, Effect.uninterruptible(Effect.asVoid(look))])
+    const context = Internals.notingFinalizers(Internals.evaluatePrimitive)
+    Effect.runSync(Effect.withTracer(code, { span: (options) => Internals.defaultTracer.span(options), context }))
+    assert.deepStrictEqual(seen, [false, true, false, true, false])
+  })
+
   it("a failure that uninterruptible code has yet to reach does not count as a finalizer", () => {
     let seen: ReadonlyArray<boolean> = []
     const look = Effect.withFiber((fiber) =>
