@@ -27,6 +27,8 @@ const slow = (value: string): Code => step([], value, awaitSignal(`end ${value}`
 
 const quick = (value: string): Code => step([], value)
 
+const later = (value: string): Code => Effect.delay(quick(value), "1 day")
+
 const loop = (handle: (value: string) => Code): Code<never> => Effect.forever(Effect.flatMap(take, handle))
 
 const takeInTime = Effect.timeoutOption(take, "1 day")
@@ -50,7 +52,7 @@ workflowSuite("the first step of a mailbox's value", (test) => {
     "an activity": slow,
     "an activity with a timeout": (value) => Effect.timeoutOption(slow(value), "1 day"),
     "a child": () => Child.execute({ n: 1 }),
-    "an activity that follows a sleep": (value) => Effect.delay(quick(value), "1 day"),
+    "an activity that follows a sleep": later,
     "an activity that waits for its retry": (value) =>
       Activity.retry(step([], value, Effect.fail("down")), { schedule: Schedule.spaced("1 day") })
   }
@@ -101,6 +103,31 @@ workflowSuite("the first step of a mailbox's value", (test) => {
       ["inbox 2"],
       loop((value) => value === "x" ? quick(value) : Child.execute({ n: 1 }, { discard: true }))
     ],
+    "a value is listed if its own fork has not reached its step, although a later one has": [
+      ["inbox 1"],
+      loop((value) => Effect.forkChild(value === "x" ? later(value) : Effect.andThen(quick(value), quick("again"))))
+    ],
+    "a value from a take with a timeout is followed into its own fork": [
+      ["inbox 1"],
+      Effect.forever(
+        Effect.flatMap(takeInTime, (next) => Effect.forkChild(Option.contains(next, "x") ? later("x") : quick("y")))
+      )
+    ],
+    "a value is not listed for a timer that runs beside the fork with its step": [
+      [],
+      loop((value) => Effect.andThen(Effect.forkChild(quick(value)), Effect.forkChild(Effect.sleep("1 day"))))
+    ],
+    "values are not listed for a timer that runs beside the taker's own step": [
+      [],
+      Effect.all([take, Effect.forkChild(Effect.sleep("1 day")), take, quick("both"), awaitGate])
+    ],
+    "a fork that a newer value has replaced before its step lists nothing": [
+      [],
+      Effect.gen(function*() {
+        const first = yield* Effect.flatMap(take, (value) => Effect.forkChild(later(value)))
+        yield* Effect.all([take, Fiber.interrupt(first), Effect.forever(take)])
+      })
+    ],
     "values that need no step list nothing": [[], Effect.forever(take)],
     "a second step is not watched": [[], Effect.all([take, take, quick("first"), slow("second")])],
     "a first step that has failed, and whose failure was handled, lists nothing": [
@@ -135,6 +162,42 @@ workflowSuite("the first step of a mailbox's value", (test) => {
       })
     )
   }
+
+  const throwsForY = (value: string): Code => value === "y" ? JSON.parse(value) : quick(value)
+  const DEFECTS: Record<string, Code> = {
+    "the function": loop(throwsForY),
+    "a function with a clean-up": Effect.ensuring(loop(throwsForY), Effect.orDie(quick("report"))),
+    "a forked loop": Effect.all([Effect.flatMap(Effect.forkChild(loop(throwsForY)), Fiber.await), quick("after")]),
+    "the value's own fork": Effect.flatMap(take, (value) => Effect.forkChild(Effect.suspend(() => throwsForY(value))))
+      .pipe(Effect.flatMap(Fiber.await), Effect.repeat({ times: 1 }))
+  }
+  for (const [place, code] of Object.entries(DEFECTS)) {
+    test(
+      `a value is listed if a defect in ${place} prevents its step`,
+      Effect.gen(function*() {
+        yield* Effect.all([startFlow(Effect.as(code, ""), UNCACHED), send("x y"), start()])
+        assert.deepStrictEqual(yield* listedAtEnd(), ["inbox 2"])
+      })
+    )
+  }
+
+  test(
+    "a value is not listed if the function catches its defect, and reports it in a step",
+    Effect.gen(function*() {
+      const code = Effect.catchDefect(loop(throwsForY), () => quick("report"))
+      yield* Effect.all([startFlow(Effect.as(code, ""), UNCACHED), send("x y"), start()])
+      assert.deepStrictEqual(yield* listedAtEnd(), [])
+    })
+  )
+
+  test(
+    "a value is listed if the function returns before the value's fork has reached its step",
+    Effect.gen(function*() {
+      yield* startWith(Effect.all([Effect.flatMap(take, (value) => Effect.forkChild(later(value))), awaitGate]), "x")
+      yield* openGate(Flow, 1)
+      assert.deepStrictEqual(yield* listedAtEnd(), ["inbox 1"])
+    })
+  )
 
   const steer = Effect.gen(function*() {
     for (let value: string | undefined = yield* take; value !== undefined;) {
