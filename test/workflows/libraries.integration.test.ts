@@ -157,6 +157,26 @@ it.each([
   expect(await runProgram(program)).toEqual([false, 36, "stopped"])
 }, 120_000)
 
+it("a named import's id is noticed beside the wrappers that production tools install for good", async () => {
+  const program = `${IMPORTS}
+    import { randomUUID } from "node:crypto"
+    import fs from "node:fs"
+    import http from "node:http"
+    import { cwd } from "node:process"
+    // These imitate Sentry, OpenTelemetry and graceful-fs, and then a test's mock.
+    const wrap = (owner, name, mark) => owner[name] = Object.assign(owner[name].bind(owner), mark(owner[name]))
+    wrap(console, "log", () => ({}))
+    wrap(fs, "stat", (original) => ({ __sentry_original__: original }))
+    wrap(http, "request", (original) => ({ __original: original }))
+    wrap(fs, "close", (original) => ({ [Symbol.for("graceful-fs.previous")]: original }))
+    const realCwd = process.cwd
+    process.cwd = () => "mocked"
+    const [status, folder] = [await run(Effect.sync(() => randomUUID())), process.cwd()]
+    process.cwd = realCwd
+    print([status, folder, cwd === realCwd])`
+  expect(await runProgram(program)).toEqual(["stopped", "mocked", true])
+}, 120_000)
+
 const withMistake = (mistake: string) => `${IMPORTS}
   const statuses = [await run(${mistake}), await run(Effect.void)]
   const { findings } = await check()

@@ -50,12 +50,31 @@ export const wrapBuiltin = (
   Reflect.defineProperty(owner, name, { [part]: wrapper })
 }
 
-/** Lets named imports see the wrappers, and returns `true`, unless other code has replaced a built-in function for now. */
+/** Where OpenTelemetry, Sentry and graceful-fs keep the function that they have wrapped for the life of the process. */
+const MARKS_OF_TOOLS = ["__original", "__sentry_original__", Symbol.for("graceful-fs.previous")]
+
+/** Tools replace the methods of these globals without a mark. A named import of one is rare, so no tool updates that. */
+const GLOBAL_MODULES = ["console", "process"]
+
+/**
+ * Lets named imports see the wrappers, and returns `true`, unless a test may have replaced a built-in function for now. The
+ * named imports of `GLOBAL_MODULES` keep their functions, because those are put back for the moment of the update.
+ */
 export const updateNamedImports = (): boolean => {
+  const swaps: Array<{ owner: object; key: string; atLoad: Function; now: Function }> = []
   for (const [name, value] of listFunctions()) {
+    if (isMock(value)) return false
     const atLoad = functionsAtLoad.get(name) ?? value
-    if (isMock(value) || (value !== atLoad && !isMock(atLoad))) return false
+    if (value === atLoad || isMock(atLoad) || MARKS_OF_TOOLS.some((mark) => Object.hasOwn(value, mark))) continue
+    const [module, key] = name.split(".") as [string, string]
+    if (!GLOBAL_MODULES.includes(module)) return false
+    swaps.push({ owner: process.getBuiltinModule(module)!, key, atLoad, now: value })
   }
-  syncBuiltinESMExports()
+  for (const { atLoad, key, owner } of swaps) Reflect.set(owner, key, atLoad)
+  try {
+    syncBuiltinESMExports()
+  } finally {
+    for (const { key, now, owner } of swaps) Reflect.set(owner, key, now)
+  }
   return true
 }
