@@ -55,6 +55,25 @@ strictTest("an execution that release 0.2 has started only warns of the real clo
   assert.lengthOf(logs.filter((line) => /^Warn .*calls Date\.now/.test(line)), 1)
 })
 
+strictTest("a long loop does not redefine the globals for each operation, and a read after it is noticed", function*() {
+  const getters = new Set<unknown>()
+  const look = Effect.sync(() => getters.add(Object.getOwnPropertyDescriptor(Math, "random")!.get))
+  yield* deploy(Effect.andThen(Effect.replicateEffect(look, 30_000), charge([], () => Math.random())))
+  assert.include(yield* defectOf(Flow.execute({ n: 1 })), "calls Math.random()")
+  assert.isBelow(getters.size, 20)
+  assert.property(Object.getOwnPropertyDescriptor(Math, "random"), "value")
+})
+
+strictTest("a read is noticed after the function has resumed another fiber, or has read a constructor", function*() {
+  const body = Effect.gen(function*() {
+    const fork = yield* Effect.forkChild(Effect.never, { startImmediately: true })
+    yield* Effect.sync(() => epoch.constructor)
+    yield* Effect.sync(() => [fork.interruptUnsafe(), Date.now()])
+  })
+  yield* deploy(Effect.andThen(body, step([], "charge")))
+  assert.include(yield* defectOf(Flow.execute({ n: 1 })), "calls Date.now()")
+})
+
 const Mail = Workflow.make("Mail", {
   payload: { to: Schema.String, at: Schema.Finite },
   idempotencyKey: ({ to }) => to

@@ -1,11 +1,15 @@
 /**
  * Notices that the application's own code reads the real clock or `Math.random`. This is slow, so only strict mode uses it.
  *
- * 1. The globals are watched only while a fiber evaluates one primitive, and every call returns what it would anyway.
+ * Owner: the process, like the globals.
+ *
+ * 1. The globals are watched only until the fiber waits or ends, and every call returns what it would anyway. To redefine
+ *    them takes much longer than a primitive does, so the primitives in between share one watch.
  * 2. Libraries read the clock for their own purposes, and compare constructors with `Date`. So only the application is
  *    given a watched function, and a library gets the original.
  * 3. Only a call is a draw. The function may pass `Date.now` to an activity.
  */
+import * as Effect from "effect/Effect"
 import { getOrCreate } from "../collections/getOrCreate.ts"
 import { type CallSite, intercept, isInPackage, learnCallSites, makeProbe } from "./callSites.ts"
 import { isInFollowedFiber, reportDraw, type TracerHook } from "./draws.ts"
@@ -60,7 +64,7 @@ const watchNow = (original: object): object =>
 /** Passes the application's reads of a property through `onRead`. Returns the function that undoes that. */
 const interceptReads = <A>(owner: object | undefined, name: string, onRead: (value: A) => unknown): () => void => {
   const original = owner && Object.getOwnPropertyDescriptor(owner, name)
-  // The property is frozen, or this is a nested primitive.
+  // The property is frozen, or another copy of the library watches it.
   if (original?.configurable !== true || !("value" in original)) return () => {}
   const get = intercept(() => original.value, {
     depth: () => isInFollowedFiber() ? 1 : 0,
@@ -74,25 +78,52 @@ const interceptReads = <A>(owner: object | undefined, name: string, onRead: (val
   return () => Object.defineProperty(owner, name, original)
 }
 
+/** Whether the current primitive has read the constructor of a date. It may compare that with `Date`, and needs the original. */
+let hasReadConstructor = false
+/** The number of primitives in progress. One can resume another fiber. */
+let depth = 0
+let undos: ReadonlyArray<() => void> | undefined
+let isEndScheduled = false
+
+const endWatch = (): void => {
+  for (const undo of undos ?? []) undo()
+  undos = undefined
+}
+
+const beginWatch = (): void => {
+  undos = [
+    interceptReads(Date.prototype, "constructor", (value) => {
+      hasReadConstructor = true
+      return value
+    }),
+    interceptReads(globalThis, "Date", (value: DateConstructor) => hasReadConstructor ? value : watchDate(value)),
+    interceptReads(Math, "random", (value: Function) => watchCalls(value, "Math.random()")),
+    interceptReads(Reflect.get(globalThis, "Temporal"), "Now", watchNow)
+  ]
+  if (isEndScheduled) return
+  isEndScheduled = true
+  // No hook sees that a scheduler pauses a fiber. Fake timers can replace `queueMicrotask`, but not a promise.
+  void Promise.resolve().then(() => {
+    isEndScheduled = false
+    endWatch()
+  })
+}
+
 /** Extends a tracer's hook with the watch. In a bundle, nothing tells the application from its libraries, so no read counts. */
 export const reportingClockReads = (evaluate: TracerHook): TracerHook => {
   if (!learnCallSites().some(isInPackage)) return evaluate
   return (primitive, fiber) => {
-    // Code that has read the constructor of a date may compare it with `Date`, which must then be the original.
-    let hasReadConstructor = false
-    const undos = [
-      interceptReads(Date.prototype, "constructor", (value) => {
-        hasReadConstructor = true
-        return value
-      }),
-      interceptReads(globalThis, "Date", (value: DateConstructor) => hasReadConstructor ? value : watchDate(value)),
-      interceptReads(Math, "random", (value: Function) => watchCalls(value, "Math.random()")),
-      interceptReads(Reflect.get(globalThis, "Temporal"), "Now", watchNow)
-    ]
+    if (depth === 0) hasReadConstructor = false
+    if (undos === undefined) beginWatch()
+    let goesOn = false
+    depth++
     try {
-      return evaluate(primitive, fiber)
+      const next = evaluate(primitive, fiber)
+      goesOn = Effect.isEffect(next)
+      return next
     } finally {
-      for (const undo of undos) undo()
+      depth--
+      if (depth === 0 && !goesOn) endWatch()
     }
   }
 }
