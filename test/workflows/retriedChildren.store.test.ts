@@ -32,6 +32,8 @@ workflowSuite("a retry around a child that has failed", (test) => {
   const STOPPED: Record<string, Body> = {
     "Effect.retry": Effect.retry(child(), schedule),
     "Effect.retry without a schedule": Effect.retry(child(), { times: 2 }),
+    "a single retry": Effect.retry(child(), { times: 1 }),
+    "a retry in a repeat": Effect.repeat(Effect.retry(child(), schedule), schedule),
     "Activity.retry": Activity.retry(child(), { schedule, name: "ship" }),
     "a retry around a timeout": Effect.retry(
       Effect.timeoutOrElse(child(), { duration: "1 hour", orElse: () => Effect.succeed("") }),
@@ -80,7 +82,11 @@ workflowSuite("a retry around a child that has failed", (test) => {
       Effect.retry(inOrder(ignored(child()), atFirst(Effect.fail("down"), Effect.succeed(""))), { times: 2 }),
     "retries other children with an equal error": () =>
       Effect.retry(inOrder(ignored(child()), Effect.flatMap(attemptOf, (n) => child(n + 2))), schedule),
-    "repeats a read of the child's failure": () => Effect.repeat(ignored(child()), { times: 2 })
+    "repeats a read of the child's failure": () => Effect.repeat(ignored(child()), { times: 2 }),
+    "repeats work whose result is the child's caught error": () =>
+      Effect.repeat(Effect.catch(child(), Effect.succeed), { times: 2 }),
+    "repeats work whose result equals the child's error": () =>
+      Effect.repeat(inOrder(ignored(child()), Effect.succeed("down")), { schedule, times: 2 })
   }
   for (const [kind, body] of Object.entries(HARMLESS)) {
     test(
