@@ -1,6 +1,6 @@
 /** Tests that a success lists each child that a timer has interrupted, and none that another event has made unnecessary. */
 import { assert } from "@effect/vitest"
-import { Effect, Schema } from "effect"
+import { Effect, Fiber, Schema } from "effect"
 import { DurableDeferred } from "effect/workflow"
 import { captureLogs } from "../server/support.ts"
 import { until } from "../support/until.ts"
@@ -12,6 +12,10 @@ import { type Body, step, UNCACHED, workflowSuite } from "./support.ts"
 const forked = (work: Body): Body => Effect.as(Effect.forkChild(work), "")
 
 const withLock = (work: Body): Body => Effect.ensuring(work, Effect.orDie(step([], "unlock")))
+
+/** Forks a child, and passes the wait for that fork to `use`. */
+const withJoin = (use: (join: Body) => Body): Body =>
+  Effect.flatMap(Effect.forkChild(child()), (fork) => use(Fiber.join(fork)))
 
 const TIMED_OUT = /^workflow "Child".*a child that a timer has interrupted/
 
@@ -47,6 +51,10 @@ workflowSuite("a success without a child", (test) => {
       ),
       1
     ],
+    "the function's end, after a timeout of the wait for its fork": [
+      withJoin(timeOut),
+      1
+    ],
     "a timeout, after which the function catches the child's interrupt": [
       inOrder(timeOut(child()), Effect.as(Effect.exit(child()), "")),
       1
@@ -58,7 +66,7 @@ workflowSuite("a success without a child", (test) => {
       Effect.gen(function*() {
         // The sleep makes the parent replay the interrupt.
         yield* startFamily(
-          inOrder(body, storedSleep("pause", "2 seconds")),
+          inOrder(body, storedSleep("pause", "2 seconds"), step([], "last")),
           inOrder(slow([], "ship"), awaitGate),
           UNCACHED
         )
@@ -75,6 +83,10 @@ workflowSuite("a success without a child", (test) => {
     "has lost such a race under a timeout": (log) => timeOut(Effect.race(child(), upon(log, "ship"))),
     "has lost such a race after a timeout of other work": (log) =>
       inOrder(timeOut(awaitGate), Effect.race(inOrder(forked(child()), withLock(awaitGate)), upon(log, "ship"))),
+    "a fork has awaited until the function's end, after a timeout of other work": (log) =>
+      inOrder(forked(child()), timeOut(awaitGate), upon(log, "ship")),
+    "a fork has awaited, whose join has timed out and has then lost a race to an activity": (log) =>
+      withJoin((join) => inOrder(timeOut(join), Effect.race(join, upon(log, "ship")))),
     "was started with discard, and survives a timeout": () => inOrder(discarded(), timeOut(child()))
   }
   for (const [kind, body] of Object.entries(QUIET)) {
