@@ -71,6 +71,29 @@ workflowSuite("replies to calls", (test) => {
   )
 
   test(
+    "a host that has the message as a cast, and so could never reply, does not handle a call",
+    Effect.gen(function*() {
+      class Other extends DgenServer.Service<Other>()("Bank", {
+        hosted: true,
+        state: Schema.Int,
+        messages: { Pay: DgenServer.cast({ payload: Schema.String }) }
+      }) {}
+      const behaviour = Other.behaviour({
+        init: Effect.succeed(0),
+        handlers: { Pay: (_, n) => DgenServer.noReply(n + 1) }
+      })
+      yield* Effect.all([startFlow(call("Pay", "a")), start(), untilCall("handler")])
+      const stopHost = yield* Bank.startHost(
+        Other.layerHost(behaviour, { undecodableGrace: 0, deadLetterThreshold: 1 })
+      )
+      yield* Effect.andThen(untilCall("requeue"), stopHost)
+      assert.match((yield* deadLetters)[0]!.cause, /a workflow has called "Pay", which is not a call of Bank/)
+      yield* Effect.all([Admin.deadLetters.requeueAll(...AT), startBank()])
+      assert.deepStrictEqual([yield* outcomeOf(), yield* bookOf()], ["paid a", ["a"]])
+    })
+  )
+
+  test(
     "a full queue makes a call wait, which workflows get shows",
     Effect.gen(function*() {
       class Narrow extends DgenServer.Service<Narrow>()("Narrow", {
@@ -262,10 +285,10 @@ workflowSuite("replies to calls", (test) => {
     Effect.gen(function*() {
       const valid = { name: "a", server: Bank.Bank, tuid: ["main"], message: "Pay", payload: "a" }
       const invalid = [
-        [{ name: "" }, /name of the call "" must be a non-empty string/],
-        [{ server: {} }, /server of the call "a" must be a class/],
-        [{ message: "Close" }, /message of the call "a" must be one of the calls of Bank \(Pay, /],
-        [{ timeout: "soon" }, /timeout of the call "a" must be a duration/],
+        [{ name: "" }, /"name" of the call "" must be a non-empty string/],
+        [{ server: {} }, /"server" of the call "a" must be a class/],
+        [{ message: "Close" }, /"message" of the call "a" must be one of the calls of Bank \(Pay, /],
+        [{ timeout: "soon" }, /"timeout" of the call "a" must be a duration/],
         [{ timeot: 1 }, /timeot/],
         [{ tuid: [1] }, /InvalidTuid/],
         [{ payload: 1 }, /InvalidPayload/]
