@@ -4,7 +4,16 @@
  */
 import * as Effect from "effect/Effect"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
-import { type Address, isUnfinished, type Masked, peekState, readState, type State } from "./layout.ts"
+import {
+  type Address,
+  isUnfinished,
+  keyOf,
+  type Masked,
+  peekState,
+  readState,
+  type State,
+  writeEntry
+} from "./layout.ts"
 import { writeOnce } from "./signals.ts"
 
 export const NO_REPLY_REASONS = [
@@ -60,13 +69,16 @@ export interface ReplyAddress extends Address {
 
 const isOf = ({ startedAt }: ReplyAddress, state: State | undefined): boolean => state?.startedAt === startedAt
 
+/** A terminated execution is unfinished until a worker ends it, but its function receives nothing more. */
+const isListening = (state: State | undefined): boolean => isUnfinished(state) && state.isTerminated !== true
+
 /** Returns, without a read conflict, whether the execution has neither ended nor been removed. */
 export const canReceive = (tx: Attempt, address: ReplyAddress): Effect.Effect<boolean> =>
-  Effect.mapEager(peekState(tx, address), (state) => isUnfinished(state) && isOf(address, state))
+  Effect.mapEager(peekState(tx, address), (state) => isListening(state) && isOf(address, state))
 
 /**
- * Stores a reply and wakes the execution. Returns whether the execution receives it. One that has failed stores
- * `afterEnd` instead, because an operator's retry would otherwise wait for ever.
+ * Stores a reply and wakes the execution. Returns whether the execution receives it. One that has ended stores
+ * `afterEnd` instead. A retry would otherwise wait for ever, and an operator who settles by hand would not see a late charge.
  */
 export const deliver = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -76,6 +88,10 @@ export const deliver = Effect.fnUntraced(function*(
 ): Effect.fn.Return<boolean> {
   const state = yield* readState(tx, address)
   if (!isOf(address, state)) return false
-  const { result } = yield* writeOnce(tx, address, ["deferred", address.reply], isUnfinished(state) ? reply : afterEnd)
-  return result === "stored"
+  const path = ["deferred", address.reply] as const
+  const value = isListening(state) ? reply : afterEnd
+  const { entry, result } = yield* writeOnce(tx, address, path, value)
+  // An execution that can never run again takes no signal.
+  if (entry === undefined) writeEntry(tx, keyOf(tx, address, "history", path), { at: tx.timeMillis, value })
+  return result === "stored" && isListening(state)
 })

@@ -275,6 +275,49 @@ workflowSuite("withdrawn calls", (test) => {
     })
   )
 
+  test(
+    "a compensation that is given up withdraws its open call, because the operator may have refunded by hand",
+    Effect.gen(function*() {
+      const undo = (work: Body) => Flow.withCompensation(Effect.succeed(""), () => Effect.asVoid(Effect.orDie(work)))
+      const crash = inOrder(awaitGate, step([], "mail", Effect.die("a bug")))
+      const refund = Effect.raceFirst(call("Pay", "refund"), crash)
+      yield* startFlow(inOrder(undo(Observe.awaitSignal("later")), undo(refund), Effect.fail("no")))
+      yield* Effect.all([start(), untilCall("handler"), openGate(Flow, 1), untilStatus("stopped"), Observe.giveUp])
+      yield* Effect.all([Observe.untilWaiting("later"), startBank(), release])
+      assert.deepStrictEqual(yield* bookOf(), [])
+    })
+  )
+
+  const terminate = Effect.andThen(
+    transact(DgenWorkflow.interruptTx(Flow, { key: "1" }, { unsafe: true })),
+    Observe.terminate
+  )
+
+  test(
+    "an operator who settles a terminated execution sees the success of a locked handler that has outlasted it",
+    Effect.gen(function*() {
+      const world = yield* startBank(slowProvider())
+      const worker = yield* startFlow(call("Charge", "a"))
+      yield* Effect.all([start(), untilCall("lock"), worker.stop, terminate, startFlow(awaitGate), outcomeOf()])
+      yield* Effect.andThen(world.provider.open, release)
+      const { call: shown, exit } = (yield* Observe.detailOf()).steps.items[0]!
+      assert.deepStrictEqual([yield* bookOf(), exit?.outcome, shown?.waitsFor], [["a"], "succeeded", undefined])
+    })
+  )
+
+  for (const message of ["Pay", "Hold"] as const) {
+    test(
+      `a call of ${message} has no effect once its execution is terminated, although no worker has ended that yet`,
+      Effect.gen(function*() {
+        if (message === "Hold") yield* startBank()
+        const worker = yield* startFlow(call(message, "a"))
+        yield* Effect.all([start(), untilCall(message === "Hold" ? "replyTo" : "handler"), worker.stop, terminate])
+        yield* Effect.andThen(startBank(), release)
+        assert.deepStrictEqual(yield* bookOf(), [])
+      })
+    )
+  }
+
   const forks = {
     "a sibling": (work: Body, rest: Body) => concurrently(work, rest),
     "a fork of uninterruptible code": (work: Body, rest: Body) =>

@@ -14,7 +14,7 @@ import { NO_REPLY_REASONS } from "../../executions/replies.ts"
  *   which the call waits.
  *
  * Unless `mayHaveRun`, the call has had no effect, and will have none. Otherwise its handler has taken the lock, has deferred
- * its reply, has ended its server, or was impure. So retry a call only `while` it has not `mayHaveRun`.
+ * its reply, has ended its server, or was impure, for this message or an earlier one with the same name. So retry a call only `while` it has not `mayHaveRun`.
  *
  * @stability unstable
  * @since 0.3.0

@@ -4,6 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
+import * as Activity from "effect/workflow/Activity"
 import type * as Tuple from "../../../Tuple.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -17,6 +18,7 @@ import * as OpenCalls from "../../server/storage/openCalls.ts"
 import { withServer } from "../../server/storage/serverAccess.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type Transaction, withAttempt } from "../../store/transaction/service.ts"
+import { CurrentFinalizer } from "../run/finalizers.ts"
 import type { Run } from "../run/runState.ts"
 import { readEntry, readState } from "../storage/layout.ts"
 import { type CallTarget, Receipt, replyOf, serverKeysOf } from "../storage/serverCalls.ts"
@@ -30,16 +32,20 @@ export interface Request {
   readonly payload: unknown
 }
 
-/** An error of `execute` is a defect, unless the step can wait for its end, as it does for a full queue. */
+/**
+ * An error of `execute` is a defect, unless the step can wait for its end, as it does for a full queue. The `attempt` of a
+ * carried message need not be that of the fiber (`carriedCalls.ts`).
+ */
 const runStep = <A, E>(
   name: string,
+  attempt: number,
   success: Schema.Codec<A, unknown>,
   execute: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A> =>
   transactionalActivity(
     { name, success, execute },
     ({ path, produce, run, task }) => run.tasks.transact(task, path, produce)
-  ) as unknown as Effect.Effect<A>
+  ).pipe(Effect.provideService(Activity.CurrentAttempt, attempt)) as unknown as Effect.Effect<A>
 
 const readReplyAddress = (tx: Attempt, { address }: Run, round: Round): Effect.Effect<ReplyAddress> =>
   Effect.map(readState(tx, address), (state) => ({
@@ -76,7 +82,7 @@ export const send = (
       return { ...target, id }
     })
   )
-  return runStep(toSendingName(round), Receipt, execute)
+  return runStep(toSendingName(round), round.attempt, Receipt, execute)
 }
 
 /** Makes the reply of a round arrive: at once, unless the call's locked handler has yet to end. */
@@ -87,5 +93,7 @@ export const withdraw = (run: Run, round: Round, receipt: Receipt): Effect.Effec
     const killed = fromLibrary({ reason: "ServerKilled", mayHaveRun: true })
     yield* deliver(tx, yield* readReplyAddress(tx, run, round), killed)
   }))
-  return runStep(toWithdrawalName(round), Schema.Void, execute)
+  // A compensation that is given up starts no step. It must still withdraw, because the operator may do its work by hand.
+  const step = runStep(toWithdrawalName(round), round.attempt, Schema.Void, execute)
+  return Effect.provideService(step, CurrentFinalizer, undefined)
 }

@@ -6,11 +6,13 @@
  * 2. Any other call stays if the retry keeps its sending, or if that began before the first discarded result. The function
  *    then makes the very same call again. After a discarded result, its amount or its server could differ.
  * 3. No entry of a sent call is deleted. A discarded reply is replaced by a withdrawal, after which the function sends a new
- *    message. A discarded call that is still open goes on, and the function gets its reply.
+ *    message. A discarded call that is still open goes on, and the function gets its reply, in whichever attempt
+ *    it next makes that call (`activities/carriedCalls.ts`).
  */
 import { fromLibrary, mayBeInEffect } from "../../executions/replies.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
+import type { StoredExit } from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
 import { listSentCalls, type SentCall } from "../storage/serverCalls.ts"
 import type { Recorded, RepeatedStep } from "./fromStep.ts"
@@ -59,20 +61,25 @@ export const toRepeatedCalls = (calls: ReadonlyArray<SentCall>): ReadonlyMap<str
   ))
 
 /**
- * Replaces the discarded replies (3). Unlike the rest of a large cut, this cannot be left to the next run. That could find
+ * Replaces the discarded replies, and marks the open calls as carried (3). Unlike the rest of a large cut, this cannot be left to the next run. That could find
  * the reply to a call that is open now, and would send it again without the operator's consent.
  */
-export const discardReplies = (
+export const discardCalls = (
   tx: Attempt,
   address: Layout.Address,
-  { entries }: Recorded,
+  { entries, events }: Recorded,
+  cut: number | undefined,
   calls: ReadonlyArray<SentCall>
 ): void => {
-  for (const { reply, replyKey } of calls) {
-    if (reply === undefined) continue
-    const key = Layout.keyOf(tx, address, "history", Layout.fromEventKey(replyKey))
-    const value = fromLibrary({ reason: "Timeout", mayHaveRun: mayBeInEffect(reply), isDiscarded: true })
+  const replace = (eventKey: string, value: unknown) => {
+    const key = Layout.keyOf(tx, address, "history", Layout.fromEventKey(eventKey))
     Chunks.clear(tx, key)
-    Layout.writeEntry(tx, key, { ...entries.get(replyKey)!, value })
+    Layout.writeEntry(tx, key, { ...entries.get(eventKey)!, value })
+  }
+  const carriedAfter = events.slice(0, cut).findLast(({ mark }) => typeof mark[1] === "number")?.index ?? -1
+  for (const { receipt, reply, replyKey, sendingKey } of calls) {
+    if (reply === undefined) {
+      replace(sendingKey, { ...entries.get(sendingKey)!.value as StoredExit, value: { ...receipt, carriedAfter } })
+    } else replace(replyKey, fromLibrary({ reason: "Timeout", mayHaveRun: mayBeInEffect(reply), isDiscarded: true }))
   }
 }
