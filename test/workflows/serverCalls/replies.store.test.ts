@@ -281,6 +281,16 @@ workflowSuite("replies to calls", (test) => {
   }
 
   test(
+    "a call under another tenant is a defect, and does not reach the server of its workflow's tenant",
+    Effect.gen(function*() {
+      const other = yield* Layer.build(Tenant.layer([...(yield* Tenant.Tenant).path, "other"]))
+      yield* Effect.all([startBank(), startFlow(Effect.provide(call("Pay", "a"), other))])
+      assert.match(yield* defectOf(Flow.execute({ n: 1 })), /the call "a".* is used under the tenant .*"other"/)
+      assert.deepStrictEqual(yield* Effect.andThen(release, bookOf()), [])
+    })
+  )
+
+  test(
     "an invalid option or payload is a defect that names it, and sends nothing",
     Effect.gen(function*() {
       const valid = { name: "a", server: Bank.Bank, tuid: ["main"], message: "Pay", payload: "a" }
