@@ -280,7 +280,7 @@ describe("replyTo", () => {
   const from = {} as DgenServer.From
 
   it("replyTo is a transaction effect that cannot fail", () => {
-    expect(Counter.replyTo(from, Exit.succeed(1))).type.toBe<Effect.Effect<void, never, Transaction.Transaction>>()
+    expect(Counter.replyTo(from, Exit.succeed(1))).type.toBe<Effect.Effect<boolean, never, Transaction.Transaction>>()
   })
 
   it("replyTo accepts only an Exit with the types of the server's calls", () => {
