@@ -1,14 +1,14 @@
 /**
  * Checks what the guards of workflows assume about Effect and the JavaScript engine (`docs/internals/private-access.md`). A
- * correct program needs none of these guards. So unlike in `effectCheck.ts`, a failure must not keep an application from
+ * correct program needs none of these guards. So unlike in `runtime/effectCheck.ts`, a failure must not keep an application from
  * starting: the guard is off, the first engine warns, and the deployment check fails.
  */
 import * as Effect from "effect/Effect"
 import { tryOr } from "../diagnostics/safeInspection.ts"
 import { recognizesFinalizers, recognizesRaces } from "../platform/effectInternals.ts"
+import { describeEffectProblem } from "../runtime/effectCheck.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import { learnCallSites } from "./callSites.ts"
-import { describeEffectProblem } from "./effectCheck.ts"
 import { recognizesLostMonths } from "./lostMonths.ts"
 import { recognizesSecureIds } from "./randomDraws.ts"
 

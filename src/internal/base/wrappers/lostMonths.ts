@@ -10,9 +10,9 @@ import type * as Fiber from "effect/Fiber"
 import { tryOr } from "../diagnostics/safeInspection.ts"
 import { sharedValue } from "../platform/acrossCopies.ts"
 import { wrapBuiltin } from "../platform/builtins.ts"
+import { findReportingFiber } from "../runtime/draws.ts"
+import { optionalReference } from "../runtime/optionalReference.ts"
 import { formatSite, intercept, makeProbe } from "./callSites.ts"
-import { findReportingFiber } from "./draws.ts"
-import { optionalReference } from "./optionalReference.ts"
 
 /** It is called inside the fiber, and must not throw. */
 export const LostMonthsListener = optionalReference<(fiber: Fiber.Fiber<unknown, unknown>) => void>(
