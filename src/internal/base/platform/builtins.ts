@@ -54,7 +54,7 @@ export const wrapBuiltin = (
 const MARKS_OF_TOOLS = ["__original", "__sentry_original__", Symbol.for("graceful-fs.previous")]
 
 /** Tools replace the methods of these globals without a mark. A named import of one is rare, so no tool updates that. */
-const GLOBAL_MODULES = ["console", "process"]
+const GLOBAL_MODULES = /* @__PURE__ */ new Set(["console", "process"])
 
 /**
  * Lets named imports see the wrappers, and returns `true`, unless a test may have replaced a built-in function for now. The
@@ -67,7 +67,7 @@ export const updateNamedImports = (): boolean => {
     const atLoad = functionsAtLoad.get(name) ?? value
     if (value === atLoad || isMock(atLoad) || MARKS_OF_TOOLS.some((mark) => Object.hasOwn(value, mark))) continue
     const [module, key] = name.split(".") as [string, string]
-    if (!GLOBAL_MODULES.includes(module)) return false
+    if (!GLOBAL_MODULES.has(module)) return false
     swaps.push({ owner: process.getBuiltinModule(module)!, key, atLoad, now: value })
   }
   for (const { atLoad, key, owner } of swaps) Reflect.set(owner, key, atLoad)
