@@ -82,6 +82,10 @@ workflowSuite("a retry around a child that has failed", (test) => {
       Effect.retry(inOrder(ignored(child()), atFirst(Effect.fail("down"), Effect.succeed(""))), { times: 2 }),
     "retries other children with an equal error": () =>
       Effect.retry(inOrder(ignored(child()), Effect.flatMap(attemptOf, (n) => child(n + 2))), schedule),
+    "ignores the child's equal error in each attempt and in the retry's condition": () =>
+      Effect.retry(inOrder(ignored(child()), Effect.flatMap(attemptOf, (n) => child(n + 2))), {
+        while: () => Effect.as(ignored(child()), true)
+      }),
     "repeats a read of the child's failure": () => Effect.repeat(ignored(child()), { times: 2 }),
     "repeats work whose result is the child's caught error": () =>
       Effect.repeat(Effect.catch(child(), Effect.succeed), { times: 2 }),
