@@ -33,7 +33,7 @@ workflowSuite("a retry around a child that has failed", (test) => {
     "Effect.retry": Effect.retry(child(), schedule),
     "Effect.retry without a schedule": Effect.retry(child(), { times: 2 }),
     "a single retry": Effect.retry(child(), { times: 1 }),
-    "a retry in a repeat": Effect.repeat(Effect.retry(child(), schedule), schedule),
+    "a retry in a repeat": Effect.repeat(Effect.retry(child(), schedule), { times: 1 }),
     "Activity.retry": Activity.retry(child(), { schedule, name: "ship" }),
     "a retry around a timeout": Effect.retry(
       Effect.timeoutOrElse(child(), { duration: "1 hour", orElse: () => Effect.succeed("") }),
