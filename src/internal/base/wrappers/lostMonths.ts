@@ -9,9 +9,9 @@ import * as Duration from "effect/Duration"
 import type * as Fiber from "effect/Fiber"
 import { tryOr } from "../diagnostics/safeInspection.ts"
 import { sharedValue } from "../platform/acrossCopies.ts"
-import { wrapBuiltin } from "../platform/builtins.ts"
 import { findReportingFiber } from "../runtime/draws.ts"
 import { optionalReference } from "../runtime/optionalReference.ts"
+import { wrapBuiltin } from "./builtins.ts"
 import { formatSite, intercept, makeProbe } from "./callSites.ts"
 
 /** It is called inside the fiber, and must not throw. */

@@ -8,7 +8,7 @@
  */
 import { isBuiltin, syncBuiltinESMExports } from "node:module"
 import { tryOr } from "../diagnostics/safeInspection.ts"
-import { sharedWeakMap } from "./acrossCopies.ts"
+import { sharedWeakMap } from "../platform/acrossCopies.ts"
 
 const originalsOfWrappers = sharedWeakMap<Function, Function>("builtinWrappers")
 
