@@ -18,7 +18,7 @@ import {
   untilWaiting
 } from "../observe.ts"
 import { type Body, Gate, openGate, step, UNCACHED, workflowSuite } from "../support.ts"
-import { close, Control, Inbox, listedAtEnd, send, take, untilTaken } from "./support.ts"
+import { close, Control, Inbox, listedAtEnd, send, take, untilEnded, untilTaken } from "./support.ts"
 
 type Code<A = unknown> = Effect.Effect<A, string, Effect.Services<Body>>
 
@@ -196,6 +196,18 @@ workflowSuite("the first step of a mailbox's value", (test) => {
       yield* startWith(Effect.all([Effect.flatMap(take, (value) => Effect.forkChild(later(value))), awaitGate]), "x")
       yield* openGate(Flow, 1)
       assert.deepStrictEqual(yield* listedAtEnd(), ["inbox 1"])
+    })
+  )
+
+  test(
+    "a detached fork that has taken a value has its later work listed, if the function fails",
+    Effect.gen(function*() {
+      const fork = Effect.forkDetach(Effect.andThen(Effect.flatMap(take, quick), step([], "mail", Effect.never)))
+      yield* startFlow(Effect.andThen(fork, Effect.flatMap(awaitGate, Effect.fail)))
+      yield* Effect.all([send("x"), start()])
+      yield* until(detailOf(), ({ steps }) => steps.items.some(({ exit, name }) => name === "x" && exit !== undefined))
+      yield* openGate(Flow, 1)
+      assert.match((yield* untilEnded()).unsettled?.cutOff[0]?.text ?? "", /activity "mail"/)
     })
   )
 
