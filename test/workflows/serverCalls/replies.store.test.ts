@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Layer, Schedule, Schema } from "effect"
 import { Admin, DgenQueue, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity } from "effect/workflow"
+import { captureLogs } from "../../server/support.ts"
 import { until } from "../../support/until.ts"
 import {
   concurrently,
@@ -116,6 +117,30 @@ workflowSuite("replies to calls", (test) => {
       })
       yield* Bank.startHost(Narrow.layerHost(behaviour))
       assert.deepStrictEqual([yield* outcomeOf(1), yield* outcomeOf(2)], ["1", "2"])
+    })
+  )
+
+  test(
+    "the log names a call, and not its step, if it is retried after a timeout before it was sent",
+    Effect.gen(function*() {
+      class Narrow extends DgenServer.Service<Narrow>()("Narrow", {
+        hosted: true,
+        maxQueueLength: 1,
+        state: Schema.Int,
+        messages: { Add: DgenServer.call({ success: Schema.String }) }
+      }) {}
+      const add = (name: string, timeout?: number) =>
+        Effect.mapError(
+          DgenWorkflow.call({ name, server: Narrow, tuid: ["n"], message: "Add", timeout }),
+          Bank.describeError
+        )
+      const logs = captureLogs()
+      yield* Effect.provide(
+        startFlow((n) => n === 1 ? add("first") : Activity.retry(add("add", 50), { times: 1 })),
+        logs.layer
+      )
+      yield* Effect.all([start(), untilCall("handler"), outcomeOf(2)])
+      assert.match(logs.lines.join("\n"), /the call "add" failed on attempt 1/)
     })
   )
 
