@@ -52,6 +52,7 @@ import { ANY_KEY, NO_KEY } from "../../base/time/testTime.ts"
 import { Heartbeats, identifyProcess } from "../keys/processTables.ts"
 import { makeIdSource } from "../table/limits.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { unguardedClock } from "../transaction/bodyGuard.ts"
 import { runTransaction, transact } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
 import { withAttempt } from "../transaction/service.ts"
@@ -121,7 +122,7 @@ const nextId = makeIdSource("heartbeat")
 /** Returns the time of a heartbeat's last renewal, or `-Infinity`. */
 export const readRenewal = (tx: Attempt, id: Uint8Array): Effect.Effect<number> =>
   Effect.zipWith(rows.get(tx, [id], "snapshot"), Clock.Clock, (row, clock) => {
-    const dormant = Math.min(tx.timeMillis, dormantUntil(clock).get(Bytes.toLatin1(id)) ?? -Infinity)
+    const dormant = Math.min(tx.timeMillis, dormantUntil(unguardedClock(clock)).get(Bytes.toLatin1(id)) ?? -Infinity)
     return Math.max(row?.renewedMillis ?? -Infinity, dormant)
   })
 

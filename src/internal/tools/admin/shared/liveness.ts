@@ -106,9 +106,6 @@ export const serverRoles = (name: string): ReadonlyArray<Role> => [["host", name
 /** Reads whole processes, starting at the key `from`. */
 export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array): Effect.fn.Return<Registry> {
   const { layers, next } = yield* readRegistered(tx, from)
-  const ownId = Bytes.toHex(tx.attemptId.subarray(0, BACKEND_ID_BYTES))
-  // The heartbeat of the reading process proves nothing, and is dormant under a `TestClock`.
-  const ageOf = (id: string, entry: ProcessRecord) => id.startsWith(ownId) ? 0 : tx.timeMillis - entry.renewedMillis
   const processes = layers.flatMap(({ instance, record: entry, roles: list }) => {
     const roles = new Map(list.map((role) => [printElement(role), role]))
     // A peer can mark a layer as failed after that layer has deleted its roles.
@@ -116,14 +113,14 @@ export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: U
     const id = Bytes.toHex(instance)
     const hostname = sanitizeText(entry.hostname, 255)
     const { pid } = entry
-    const ageMillis = ageOf(id, entry)
+    const ageMillis = tx.timeMillis - entry.renewedMillis
     const isAlive = ageMillis < LIVENESS_MILLIS && !roles.has(FAILED)
     const key = Roles.in(tx.prefix, []).pack([instance])
     const lateness = isAlive && ageMillis >= LATE_MILLIS && { isLate: true as const }
     return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive, ...lateness } }]
   })
   // A live process deletes the roles of long-dead ones only when its tenant has commits, so hide those that remain.
-  const isRecent = ({ entry, ref }: RegisteredProcess) => ageOf(ref.id, entry) <= ROLE_EXPIRY_MILLIS
+  const isRecent = ({ entry }: RegisteredProcess) => tx.timeMillis - entry.renewedMillis <= ROLE_EXPIRY_MILLIS
   return new Registry(processes.some(({ ref }) => ref.isAlive) ? processes.filter(isRecent) : processes, next)
 })
 
