@@ -205,22 +205,32 @@ it.live.each([1, 2, 3])(
 )
 
 it.live("a result that wakes a parent notifies other processes at once, whatever shares its commit", () =>
-  simulate(Effect.fnUntraced(function*() {
-    const gate = yield* Latch.make()
-    const orders = makeOrders(Activity.make({ name: "pack", execute: gate.await }))
-    const Parent = Workflow.make("Parent", options)
-    const child = yield* Order.executionId({ n: 20 })
-    const seen: Array<unknown> = []
-    const recording = withHook((request, commit) => {
-      const ids = executionsIn(request, "result")
-      if (ids.includes(child)) seen.push({ isJoint: ids.length > 1, isAwaited: request.isAwaited })
-      return commit
+  Effect.gen(function*() {
+    const seen: Array<{ readonly isJoint: boolean; readonly isAwaited: boolean | undefined }> = []
+    const program = Effect.fnUntraced(function*() {
+      const gate = yield* Latch.make()
+      const orders = makeOrders(Activity.make({ name: "pack", execute: gate.await }))
+      const Parent = Workflow.make("Parent", options)
+      const child = yield* Order.executionId({ n: 20 })
+      let last: typeof seen[number] | undefined
+      const recording = withHook((request, commit) => {
+        const ids = executionsIn(request, "result")
+        if (ids.includes(child)) last = { isJoint: ids.length > 1, isAwaited: request.isAwaited }
+        return commit
+      })
+      const all = Effect.forEach(
+        NUMBERS,
+        (n) => Effect.delay(n === 20 ? Parent.execute({ n }) : execute(n), n * 10),
+        ALL
+      )
+      const workflows = Layer.merge(orders.layer, Parent.toLayer(({ n }) => execute(n)))
+      yield* recording(withWorker(workflows, Effect.all([all, Effect.delay(gate.open, "800 millis")], ALL)))
+      seen.push(last!)
     })
-    const all = Effect.forEach(NUMBERS, (n) => Effect.delay(n === 20 ? Parent.execute({ n }) : execute(n), n * 10), ALL)
-    const workflows = Layer.merge(orders.layer, Parent.toLayer(({ n }) => execute(n)))
-    yield* recording(withWorker(workflows, Effect.all([all, Effect.delay(gate.open, "800 millis")], ALL)))
+    // The random latencies decide whether the child's result shares its commit.
+    for (let seed = 1; seed <= 20 && !seen.some(({ isJoint }) => isJoint); seed++) yield* simulate(program, {}, seed)
     assert.deepStrictEqual(seen.at(-1), { isJoint: true, isAwaited: true })
-  })))
+  }))
 
 it.live("simultaneous starts of one execution run it once", () =>
   simulate(Effect.fnUntraced(function*() {
