@@ -9,9 +9,10 @@ import type * as Schema from "effect/Schema"
 import type { BackendError } from "../../../BackendError.ts"
 import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import type { CompleteResult } from "../../executions/completeResult.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
 import type { AnyMailbox, SendRefused, SendResult } from "../definition/mailboxTypes.ts"
-import type { CompleteResult, StartOptions, StartResult } from "../definition/publicTypes.ts"
+import type { StartOptions, StartResult } from "../definition/publicTypes.ts"
 
 type Committed<A> = Effect.Effect<A, BackendError, Tenant>
 
