@@ -42,6 +42,7 @@ const runStep = <A, E>(
   success: Schema.Codec<A, unknown>,
   execute: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A> =>
+  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
   transactionalActivity(
     { name, success, execute },
     ({ path, produce, run, task }) => run.tasks.transact(task, path, produce)
