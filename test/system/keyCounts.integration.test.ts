@@ -80,7 +80,7 @@ describe("keys of jobs and workflows on PostgreSQL", () => {
     )
   }
 
-  for (const [steps, reads, writes] of [[0, 9, 21], [3, 15, 27], [10, 29, 41]] as const) {
+  for (const [steps, reads, writes] of [[0, 10, 21], [3, 16, 27], [10, 30, 41]] as const) {
     const Flow = define("Flow")
     const activities = Array.from({ length: steps }, (_, index) => step([], `step ${index}`))
     const worker = Flow.toLayer(() => Effect.as(Effect.forEach(activities, (each) => each), "x".repeat(20_000)))
