@@ -1,11 +1,5 @@
-/** How a message says that a workflow execution has sent it with `DgenWorkflow.call`, and not a process. */
+/** The ids of the messages that a workflow execution sends with `DgenWorkflow.call`. */
 import { IDENTITY_LENGTH } from "../base/encoding/identity.ts"
-
-/**
- * Such a message is stored without a caller, and with this suffix on its tag. Release 0.2 would handle an ordinary call and
- * drop its reply. It knows no such tag, so it leaves the message to another version.
- */
-export const FROM_WORKFLOW = " (called by a workflow)"
 
 /** The messages of one call differ only in the rest of their ids. */
 const SHARED_DIGITS = 24
