@@ -27,13 +27,14 @@ const result = {
 const results = [result, result, result]
 
 const CHANGES = [
+  "Temporal.Duration.prototype: weeks",
   ...["randomBytes", "randomFillSync", "randomInt", "randomUUID", "randomUUIDv7"].map((name) => `crypto: ${name}`),
   ...["getRandomValues", "randomUUID"].map((name) => `globalThis.Crypto.prototype: ${name}`),
   "globalThis: Symbol(effect-dgen)"
 ]
 
 it(
-  "the library adds one global symbol, wraps the random functions of crypto, and changes nothing else of the platform",
+  "the library adds one global symbol, wraps the random functions of crypto and one getter of Temporal, and changes nothing else",
   async () => {
     expect(await runApplication("watched")).toEqual({ results, changes: CHANGES })
   },
