@@ -12,7 +12,7 @@ import { parseCLI } from "vitest/node"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
 import { seed } from "./test/support/seed.ts"
 import { skipReporter } from "./test/support/skipReporter.ts"
-import { declaresSuite, isHostable, withSuffix } from "./test/support/testFiles.ts"
+import { BROWSER_TESTS, declaresSuite, isHostable, withSuffix } from "./test/support/testFiles.ts"
 
 const src = path.join(import.meta.dirname, "src")
 
@@ -74,6 +74,14 @@ const bundledIntegration: Project = {
   env: { EFFECT_DGEN_TEST_BUNDLE: bundle, NODE_COMPILE_CACHE: path.join(bundle, "cache") }
 }
 
+/** Runs tests of the dashboard again, with their store on PostgreSQL. */
+const browserOnPostgres = (files: ReadonlyArray<string>): Project => ({
+  ...isolated("integration"),
+  name: "browser-postgres",
+  provide: { store: "postgres" },
+  include: [...files]
+})
+
 const QUICK_SUITES = withSuffix(".store")
 const GATE_SUITES = withSuffix(".store", ".store.slow")
 const ALL_SUITES = withSuffix(".store", ".store.slow", ".store.nightly")
@@ -121,6 +129,7 @@ const GATE = [
   ...[unit, slow, bundledIntegration].map(withoutNightly),
   ...[onStore("memory", GATE_SUITES), hostedOnStore("memory", GATE_SUITES)].map(withoutNightly),
   onlyQuick(onStore("postgres", QUICK_SUITES)),
+  withoutNightly(browserOnPostgres(["test/tools/dashboard/audit.integration.test.ts"])),
   onlyQuick(onStore("sqlite", CORE_SUITES)),
   onlyQuick(onStore("foundationdb-fake", DRIVER_SUITES))
 ]
@@ -144,6 +153,7 @@ const FULL_TIER = [
   onStore("sqlite-darwin", suitesIn("backend/*")),
   onStore("postgres", ALL_SUITES),
   onlyQuick(hostedOnStore("postgres", QUICK_SUITES)),
+  browserOnPostgres(BROWSER_TESTS),
   onStore("foundationdb-fake", DRIVER_SUITES),
   ...whySkipped() === undefined ? [onStore("foundationdb", ALL_SUITES), hostedOnStore("foundationdb", ALL_SUITES)] : []
 ]

@@ -37,6 +37,11 @@ const importsOf = (file: string): Array<string> => {
   return importsByFile.get(file)!
 }
 
+/** The files that test the dashboard in a browser. */
+export const BROWSER_TESTS: ReadonlyArray<string> = FILES.filter((file) =>
+  file.startsWith("test/tools/dashboard/") && importsOf(file).includes("test/tools/dashboard/browser.ts")
+)
+
 /** Returns whether the servers of a suite come from `hostable.ts`, directly or through a helper. */
 export const isHostable = (file: string): boolean => {
   const reached = new Set([file])

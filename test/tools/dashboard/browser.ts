@@ -1,16 +1,19 @@
 /**
  * Browser fixtures: one Chromium instance per test file and a new page per test. Each page records its console messages
  * and requests, so that tests can assert that the dashboard logs nothing and contacts only its own origin.
+ * Each test has an empty store: in memory, or on PostgreSQL in the project `browser-postgres`.
  */
 import { it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
-import { MemoryBackend, Tenant } from "effect-dgen"
+import { MemoryBackend, PostgresBackend, Tenant } from "effect-dgen"
+import { randomUUID } from "node:crypto"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
 import { type BrowserContext, type BrowserContextOptions, chromium, type Page } from "playwright-core"
-import { afterAll, beforeAll } from "vitest"
+import { afterAll, beforeAll, inject } from "vitest"
 import { findChromium, whyNoBrowser } from "../../../scripts/chromium.mjs"
+import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { type DashboardTestServices, serve, type ServeOptions } from "./support.ts"
 
 const CHROMIUM_ARGS = [
@@ -37,9 +40,18 @@ const skipReason = whyNoBrowser()
 
 let context: BrowserContext | undefined
 
+/** The database of the file's tests, if they run on PostgreSQL. */
+let postgresUrl: string | undefined
+
+const emptyStore = () =>
+  postgresUrl === undefined
+    ? MemoryBackend.layer
+    : PostgresBackend.layer({ url: postgresUrl, schema: `test_${randomUUID().slice(-12)}` })
+
 /** Starts the browser before the tests of a file and closes it after them. */
 export const useBrowser = (): void => {
   if (skipReason !== undefined) return
+  if (inject("store") === "postgres") postgresUrl = temporaryDatabase().url
   const profile = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-chromium-"))
   beforeAll(async () => {
     const options = { executablePath: findChromium()!, headless: true, args: CHROMIUM_ARGS }
@@ -57,7 +69,7 @@ const tagged = (tags: Array<string>) => (title: string, body: Effect.Effect<void
     ? it.live(title, () =>
       body.pipe(
         Effect.scoped,
-        Effect.provide(Tenant.layer(["shop", "live"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
+        Effect.provide(Tenant.layer(["shop", "live"]).pipe(Layer.provideMerge(emptyStore()))),
         Effect.provide(Logger.layer([]))
       ), { tags, timeout: TEST_TIMEOUT_MILLIS })
     : it.skip(`${title}: ${skipReason}`, () => {})
