@@ -470,7 +470,7 @@ describe("the dashboard in a browser", () => {
         await button(page, "Kill and delete").click()
         await clickDialogButton(page, "Kill and delete")
         await page.getByText("Killed Cart [\"cart\",2].").waitFor()
-        await page.getByText("there is no server Cart [\"cart\",2]").waitFor()
+        await page.getByText("Nothing is stored for this server").waitFor()
       })
       assert.isUndefined(yield* cartSummary(2))
     })

@@ -14,7 +14,8 @@ const HINTS = {
   "execution": "it has not started, its retention has ended, it was removed, or it belongs to another workflow",
   "step": "the history of the execution has no step with this name",
   "timer": "it has fired, was cancelled, or belongs to another server",
-  "server": "it has terminated, was killed, or has another address",
+  "server":
+    "nothing is stored for it. It has handled no message yet, has terminated, was killed, or has another address",
   "message": "it has left the queue or taken the lock. List the queue again",
   "dead letter": "it was requeued or removed, or belongs to another queue. List the dead letters again",
   "dead durable action": "it is not dead, or it was requeued or removed. List the dead actions again",

@@ -65,6 +65,8 @@ export class RequestError
     refusal: Schema.optionalKey(Schema.Struct({
       /** The option that was refused. */
       option: Schema.optionalKey(Schema.String),
+      /** The kind of the object that was not found, as in `NameNotFound`. */
+      missingKind: Schema.optionalKey(Schema.String),
       /** Whether the stored row of the object is damaged. */
       isDamaged: Schema.Boolean,
       /** The message as data. */

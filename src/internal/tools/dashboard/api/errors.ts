@@ -7,7 +7,7 @@ import { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { wordingsOf } from "../../admin/display/publish.ts"
-import { InvalidOption } from "../../admin/operation/errors.ts"
+import { InvalidOption, NameNotFound } from "../../admin/operation/errors.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
 import { TargetDamaged } from "../../admin/operation/refusals.ts"
 import { RequestError } from "./authorization.ts"
@@ -22,6 +22,7 @@ export const toRequestError = (status: number, failure: Failure): RequestError =
     message: failure.message,
     refusal: {
       ...failure instanceof InvalidOption && { option: failure.option },
+      ...failure instanceof NameNotFound && { missingKind: failure.kind },
       isDamaged: failure instanceof TargetDamaged,
       parts: wordingsOf(failure)?.["message"]
     }

@@ -2,7 +2,7 @@
 import { useRef } from "preact/hooks"
 import type { ServerPage } from "../../../queries/server.ts"
 import { queryPath, usePolled } from "../../api.ts"
-import { Age, Badge, Countdown, Fact, Facts, Loading, Page, StaleWarning } from "../../components.tsx"
+import { Age, Badge, Card, Countdown, Fact, Facts, Loading, Page, StaleWarning } from "../../components.tsx"
 import { bytes, exact } from "../../format.ts"
 import { ProcessLink } from "../../links.tsx"
 import { routeUrl, type ViewProps } from "../../route.ts"
@@ -31,8 +31,9 @@ export const Server = ({ route: { params } }: ViewProps) => {
   if (data === undefined) {
     return (
       <Page title={params["tuid"] ?? "Server"} mono subtitle={params["definition"]}>
-        {/* A repair can leave nothing stored for a server, which is not a failure. */}
-        {failed?.status === 404 ? <p class="hint" role="status">{failed.message}</p> : <Loading failed={failed} />}
+        {failed?.answer?.refusal?.missingKind === "server"
+          ? <NothingStored definition={params["definition"]} />
+          : <Loading failed={failed} />}
       </Page>
     )
   }
@@ -66,6 +67,20 @@ export const Server = ({ route: { params } }: ViewProps) => {
     </Page>
   )
 }
+
+/** A repair can leave nothing stored for a server. That is no failure, and the server still takes messages. */
+const NothingStored = ({ definition }: { readonly definition: string | undefined }) => (
+  <Card
+    title="Nothing is stored for this server"
+    actions={<a class="button plain small" href={routeUrl("servers", { definition })}>List the servers</a>}
+  >
+    <p class="pager" role="status">
+      It has no state, no message, no dead letter and no problem. A hosted server gets its state from the first message
+      that it handles, so this is normal after you have removed its only message. Otherwise the server has terminated,
+      was killed, or has another address.
+    </p>
+  </Card>
+)
 
 const Actions = ({ data }: { readonly data: ServerPage }) => (
   <>
