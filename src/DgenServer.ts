@@ -61,6 +61,7 @@ export {
   WouldDeadlock
 } from "./internal/server/definition/errors/errors.ts"
 export { CursorExpired, UndecodableEvent } from "./internal/server/definition/errors/eventErrors.ts"
+export { IndexNotReady, UniqueViolation } from "./internal/server/definition/errors/indexErrors.ts"
 export { MessageExpired, MessageRemoved } from "./internal/server/definition/errors/messageErrors.ts"
 export { isRetryable } from "./internal/server/definition/errors/retryable.ts"
 export type { TransactionError } from "./internal/server/definition/errors/transactionError.ts"
@@ -71,7 +72,6 @@ export type {
   ReadEventsError,
   ReadEventsOptions
 } from "./internal/server/definition/events.ts"
-export { IndexNotReady, UniqueViolation } from "./internal/server/definition/indexes.ts"
 export type { Index } from "./internal/server/definition/indexes.ts"
 export type { DeadLetterMessage as DeadLetter, MessageKind } from "./internal/server/definition/model.ts"
 export type {

@@ -9,8 +9,8 @@ import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Errors from "../../../server/definition/errors/errors.ts"
 import { CursorExpired } from "../../../server/definition/errors/eventErrors.ts"
+import { UniqueViolation } from "../../../server/definition/errors/indexErrors.ts"
 import { MessageExpired, MessageRemoved } from "../../../server/definition/errors/messageErrors.ts"
-import { UniqueViolation } from "../../../server/definition/indexes.ts"
 
 const requestFields = { server: Schema.String, tag: Schema.String } as const
 const loggedErrorFields = { ...requestFields, id: Schema.String }

@@ -25,8 +25,8 @@ import {
   TooManyTimers
 } from "../../definition/errors/errors.ts"
 import { UndecodableEvent } from "../../definition/errors/eventErrors.ts"
+import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../../definition/errors/indexErrors.ts"
 import { isTransactionError } from "../../definition/errors/transactionError.ts"
-import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../../definition/indexes.ts"
 import type { Message } from "../../definition/model.ts"
 import { InvalidReply, ReplyTooLarge } from "../replies/replyCodec.ts"
 

@@ -3,9 +3,9 @@ import * as Predicate from "effect/Predicate"
 import { isBackendError, type Reason } from "../../../../BackendError.ts"
 import { StateError } from "../../../../StateCodec.ts"
 import { isInstanceOf, tryOr } from "../../../base/diagnostics/safeInspection.ts"
-import { IndexNotReady } from "../indexes.ts"
 import * as Errors from "./errors.ts"
 import { UndecodableEvent } from "./eventErrors.ts"
+import { IndexNotReady } from "./indexErrors.ts"
 import { MessageExpired } from "./messageErrors.ts"
 
 const PASSING_ERRORS = [

@@ -11,9 +11,9 @@ import {
   ResultLost,
   UndecodableData
 } from "../../../jobs/definition/errors.ts"
-import { IndexNotReady, UniqueViolation } from "../indexes.ts"
 import * as Errors from "./errors.ts"
 import { CursorExpired, UndecodableEvent } from "./eventErrors.ts"
+import { IndexNotReady, UniqueViolation } from "./indexErrors.ts"
 
 const TRANSACTION_ERRORS = [
   Errors.QueueFull,

@@ -8,7 +8,7 @@ import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import type { InvalidOption } from "../errors/errors.ts"
-import type { IndexNotReady } from "../indexes.ts"
+import type { IndexNotReady } from "../errors/indexErrors.ts"
 import type { TuidPrefix } from "../options.ts"
 
 interface PageOptions<States extends boolean> {
