@@ -38,9 +38,9 @@ import {
 import * as Queue from "./internal/queue/queue.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import type { Attempt } from "./internal/store/transaction/attempt/attempt.ts"
-import { oneAtATime } from "./internal/store/transaction/attempt/oneAtATime.ts"
-import { abortBody } from "./internal/store/transaction/failures.ts"
-import { CurrentAttempt } from "./internal/store/transaction/service.ts"
+import { CurrentAttempt } from "./internal/store/transaction/attempt/service.ts"
+import { abortBody } from "./internal/store/transaction/failures/failures.ts"
+import { oneAtATime } from "./internal/store/transaction/operations/oneAtATime.ts"
 import { type Tenant, transact } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 

@@ -19,19 +19,19 @@ import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { encode } from "./internal/base/encoding/counters.ts"
 import type { Attempt } from "./internal/store/transaction/attempt/attempt.ts"
-import { abortBody, dieIfAborted } from "./internal/store/transaction/failures.ts"
-import { CurrentAttempt, type Transaction } from "./internal/store/transaction/service.ts"
+import { CurrentAttempt, type Transaction } from "./internal/store/transaction/attempt/service.ts"
+import { abortBody, dieIfAborted } from "./internal/store/transaction/failures/failures.ts"
 import {
   checkReadOptions,
   checkValue,
   packKey,
   packRange,
   packVersionstamped
-} from "./internal/store/transaction/validation.ts"
+} from "./internal/store/transaction/operations/validation.ts"
 import { type Watch, watchKey } from "./internal/store/watches/watch.ts"
 import * as Tuple from "./Tuple.ts"
 
-export { Transaction } from "./internal/store/transaction/service.ts"
+export { Transaction } from "./internal/store/transaction/attempt/service.ts"
 export type { Watch } from "./internal/store/watches/watch.ts"
 
 /**

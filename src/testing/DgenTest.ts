@@ -23,8 +23,8 @@ import { throwIfUnknownOption } from "../internal/base/options/unknownOptions.ts
 import { observeRandomDraws } from "../internal/base/wrappers/randomDraws.ts"
 import { getIdleChecks, IDLE_ROUNDS, sleepLive } from "../internal/store/tenant/idleChecks.ts"
 import { CurrentTenant, type TenantRuntime } from "../internal/store/tenant/service.ts"
-import { observeWrites } from "../internal/store/transaction/storeWaits.ts"
-import { StrictMode } from "../internal/store/transaction/strictMode.ts"
+import { StrictMode } from "../internal/store/transaction/guards/strictMode.ts"
+import { observeWrites } from "../internal/store/transaction/time/storeWaits.ts"
 import * as MemoryBackend from "../MemoryBackend.ts"
 import * as Tenant from "../Tenant.ts"
 

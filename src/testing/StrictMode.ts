@@ -23,9 +23,9 @@
  * @since 0.1.0
  */
 import * as Layer from "effect/Layer"
-import { StrictMode } from "../internal/store/transaction/strictMode.ts"
+import { StrictMode } from "../internal/store/transaction/guards/strictMode.ts"
 
-export { ImpureTransaction } from "../internal/store/transaction/strictMode.ts"
+export { ImpureTransaction } from "../internal/store/transaction/guards/strictMode.ts"
 
 /**
  * Enables strict mode for the layers and effects that it is provided to.

@@ -3,8 +3,8 @@ import { assert } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import { type Backend, Tuple } from "effect-dgen"
 import { singleKeyRange } from "../../src/internal/base/encoding/singleKey.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import { speculate } from "../../src/internal/store/transaction/reads/speculation.ts"
-import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { between, bytes, commit, get, outcome, point, put, range, withDriver, write } from "../support/driver.ts"
 
 type Service = Backend.Backend["Service"]

@@ -7,7 +7,7 @@ import { Effect, Exit, Layer, Schema } from "effect"
 import { Backend, type BackendError, DgenQueue, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { userPrefix } from "../../src/internal/store/keys/layout.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import { overwrite } from "../server/support.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 

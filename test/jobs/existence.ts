@@ -1,7 +1,7 @@
 /** The adds that depend only on whether a job exists, and what other transactions can do to that job meanwhile. */
 import { Effect, Schedule, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
-import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import { inOwnRuntime } from "../support/ownRuntime.ts"
 import { acceptNow } from "./support.ts"
 

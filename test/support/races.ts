@@ -5,7 +5,7 @@ import { Admin, type Backend, MemoryBackend, Tenant, type Transaction } from "ef
 import type { StoreTimeline } from "../../src/internal/backend/shared/timeline.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import type { Attempt } from "../../src/internal/store/transaction/attempt/attempt.ts"
-import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import { withDriver, write } from "./driver.ts"
 import { itVirtual } from "./itVirtual.ts"
 

@@ -2,7 +2,7 @@
 import { type Duration, Effect, Latch, Schedule, Schema, Struct } from "effect"
 import { Admin, Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
-import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import type { ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
 import { keyOf, readEntry, writeEntry } from "../../src/internal/workflows/storage/layout.ts"
 import { type Commit, createsCommitMarker, interceptCommits } from "../support/commits.ts"

@@ -5,7 +5,7 @@ import { Admin, DgenPersistence, DgenServer, DgenWorkflow, Tenant } from "effect
 import { PersistedQueue } from "effect/persistence"
 import { DurableQueue } from "effect/workflow"
 import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
-import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import {
   awaitSignal,
   Child,

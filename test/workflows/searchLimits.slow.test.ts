@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Array, Effect } from "effect"
 import { Tenant } from "effect-dgen"
-import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import { keyOf, writeEntry } from "../../src/internal/workflows/storage/layout.ts"
 import { deploy, detailAfter, test } from "./deploys.ts"
 import { Flow, start, undoable } from "./observe.ts"

@@ -5,7 +5,7 @@ import { Admin, Backend, BackendError, Deployment, DgenWorkflow, Tenant, Transac
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 import { workflowsPrefix } from "../../src/internal/workflows/storage/layout.ts"
 import { harness } from "../jobs/support.ts"
 import { createsCommitMarker, interceptCommits } from "../support/commits.ts"

@@ -21,7 +21,7 @@ import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../store/transaction/chunks.ts"
+import * as Chunks from "../store/transaction/operations/chunks.ts"
 import { fitToKey } from "./fitToKey.ts"
 
 /** Identifies an execution within a tenant. */

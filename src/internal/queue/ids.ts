@@ -11,7 +11,7 @@ import * as Bytes from "../base/encoding/bytes.ts"
 import { singleKeyRange } from "../base/encoding/singleKey.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../store/transaction/chunks.ts"
+import * as Chunks from "../store/transaction/operations/chunks.ts"
 
 const INVALID_STAMP = new Tuple.Versionstamp(new Uint8Array(10))
 

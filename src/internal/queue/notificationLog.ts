@@ -32,7 +32,7 @@ import * as Value from "../store/table/value.ts"
 import { CurrentLogTrimmer } from "../store/tenant/logTrimmer.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import { commitBuffer } from "../store/transaction/attempt/commitBuffer.ts"
-import { nextEntryKey } from "../store/transaction/logCursor.ts"
+import { nextEntryKey } from "../store/transaction/operations/logCursor.ts"
 import { signalKey } from "../store/watches/watch.ts"
 import { DefinitionSpace } from "./spaces.ts"
 

@@ -17,7 +17,7 @@ import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
 import { createServer } from "node:http"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { until } from "../../support/until.ts"
 import { accountAddress, AccountProtocol, Frozen, Overdrawn, PublicAccountRpcs } from "./protocols.ts"
 

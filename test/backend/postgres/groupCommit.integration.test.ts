@@ -6,7 +6,7 @@ import { type Backend, PostgresBackend, Tenant, Transaction, Tuple } from "effec
 import { Client } from "pg"
 import { vi } from "vitest"
 import { addBytes } from "../../../src/internal/base/encoding/counters.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import * as User from "../../store/userTransaction/userClient.ts"
 import {
   between,

@@ -6,7 +6,7 @@ import { packValue, unpackValue } from "../../../src/internal/base/encoding/code
 import { getJobKeys, getModel, withJobScope } from "../../../src/internal/jobs/definition/model.ts"
 import { eraseJob } from "../../../src/internal/jobs/storage/removal.ts"
 import { decode, manifestKey } from "../../../src/internal/server/storage/manifest.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import type { Value } from "../../../src/internal/tools/admin/display/values.ts"
 import { inTenant, interceptedTenant, makeTests } from "../../server/support.ts"
 import { failWithDefect } from "../../support/defects.ts"

@@ -9,7 +9,7 @@ import { place } from "../../../src/internal/server/hosting/placement.ts"
 import { ReadyWatcher } from "../../../src/internal/server/hosting/readyWatcher.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { byTier } from "../../support/tier.ts"
 

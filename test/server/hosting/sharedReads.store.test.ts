@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Latch, Layer, Metric, Option, Random, Schema, Tracer } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { remoteTenant } from "../../support/remoteLink.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { hasRemoteWatches } from "../../support/suiteTime.ts"

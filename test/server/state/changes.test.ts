@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { DgenServer, StateCodec, Tuple } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { countWork } from "../../support/countWork.ts"
 import { byTier, NIGHTLY } from "../../support/tier.ts"
 import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"

@@ -5,7 +5,7 @@ import { type StateCodec, Tuple } from "effect-dgen"
 import { Packr } from "msgpackr"
 import { CodecError } from "../../../src/internal/base/encoding/codecError.ts"
 import { decodeMsgpack, encodeMsgpack } from "../../../src/internal/base/encoding/msgpack.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { byTier } from "../../support/tier.ts"
 import { makeCodec, makeTestState, rows, testLayer, transactOnState } from "./support.ts"
 

@@ -10,7 +10,7 @@ import { parseRows } from "../../../src/internal/server/state/read.ts"
 import { makeStoragePlan } from "../../../src/internal/server/state/storagePlan.ts"
 import { writeValue } from "../../../src/internal/server/state/write.ts"
 import { StateWriteSet } from "../../../src/internal/server/state/writeSet.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { STRINGS } from "../../support/strings.ts"
 import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
 

@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { Backend } from "effect-dgen"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { makeCodec, testLayer, transactOnState } from "./support.ts"
 
 const codec = makeCodec(Schema.Record(Schema.String, Schema.String))

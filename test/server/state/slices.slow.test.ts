@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { MemoryBackend, type StateCodec, Tenant, Tuple } from "effect-dgen"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { makeCodec } from "./support.ts"
 
 type Rows = ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>

@@ -4,7 +4,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, MemoryBackend, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { make, type Stored } from "../../../src/internal/server/state/codec.ts"
 import * as PersistentMap from "../../../src/internal/server/state/persistentMap.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 
 /** The mutations sent to the store since the last `takeMutations`. */
 export class Recorder extends Context.Service<Recorder, {

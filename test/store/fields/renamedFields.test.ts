@@ -6,7 +6,7 @@ import { DataReleases } from "../../../src/internal/jobs/storage/dataFields.ts"
 import { DeclaredFields } from "../../../src/internal/store/fields/declaredFields.ts"
 import { FieldSet } from "../../../src/internal/store/fields/fieldSet.ts"
 import { findRenamedField, noteRelease, readReleases } from "../../../src/internal/store/fields/renamedFields.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 
 type AnySchema = Schema.Codec<any, any>
 

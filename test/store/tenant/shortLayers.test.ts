@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { Backend, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { Process, Records } from "../../../src/internal/store/keys/processTables.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { remoteTenant } from "../../support/remoteLink.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
 

@@ -4,12 +4,12 @@ import { Array, Effect, type Scope } from "effect"
 import { type Backend, Tenant, Tuple } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import {
   type BackoffRequest,
   decode,
   encode
 } from "../../../src/internal/store/transaction/contention/backoffRequest.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { inTenant, interceptedTenant } from "../../server/support.ts"
 import { commitWith, setting } from "../../support/commits.ts"
 import { seed } from "../../support/seed.ts"

@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Stream } from "effect"
 import { Admin, Backend, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { processesPrefix } from "../../../src/internal/store/keys/layout.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 
 const store = Layer.provide(
   Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => ({ ...memory, commitCanBeUnknown: true }))),

@@ -5,7 +5,7 @@ import { TestClock } from "effect/testing"
 import type { DriverTransaction, KeyValue } from "../../../src/Backend.ts"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import { allReads, CallbackRead } from "../../../src/internal/base/runtime/eager.ts"
-import { ReadCache } from "../../../src/internal/store/transaction/reads/readCache.ts"
+import { ReadCache } from "../../../src/internal/store/transaction/cache/readCache.ts"
 import { seed } from "../../support/seed.ts"
 
 const key = (n: number) => Uint8Array.of(n)

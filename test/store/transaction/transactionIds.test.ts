@@ -3,11 +3,11 @@ import { assert, describe, it } from "@effect/vitest"
 import { Clock, Effect, Layer, Schema } from "effect"
 import { Backend, BackendError, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { makeClock } from "../../../src/internal/base/time/clock.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import {
   transactionCounter,
   transactionsSoFar
 } from "../../../src/internal/store/transaction/retries/transactionState.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { NIGHTLY } from "../../support/tier.ts"
 

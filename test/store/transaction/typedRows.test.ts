@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { keyAfter } from "../../../src/internal/base/encoding/singleKey.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 
 const layer = Layer.provide(Tenant.layer(["typedRows"]), MemoryBackend.layer)
 

@@ -10,7 +10,7 @@ import { Headers, LockedMessages } from "../../../src/internal/server/storage/la
 import { Timers } from "../../../src/internal/server/storage/timers/storage.ts"
 import { makeLocator } from "../../../src/internal/store/table/catalog.ts"
 import type * as Table from "../../../src/internal/store/table/table.ts"
-import * as Chunks from "../../../src/internal/store/transaction/chunks.ts"
+import * as Chunks from "../../../src/internal/store/transaction/operations/chunks.ts"
 import { TABLES } from "../../../src/internal/tools/admin/check/catalog.ts"
 import { States } from "../../../src/internal/workflows/storage/layout.ts"
 import * as Dump from "./dump.ts"

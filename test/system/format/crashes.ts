@@ -17,7 +17,7 @@ import { digestOfId, ResultReaders } from "../../../src/internal/jobs/storage/pa
 import { ReconcilerCursor } from "../../../src/internal/server/hosting/reconciler.ts"
 import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { Losses } from "../../../src/internal/server/storage/openCalls.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { recordDenial, runMutation } from "../../../src/internal/tools/admin/audit/auditedMutation.ts"
 import { auditOperations } from "../../../src/internal/tools/admin/audit/operations.ts"
 import { serverOperations } from "../../../src/internal/tools/admin/servers/operations.ts"

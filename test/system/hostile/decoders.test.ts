@@ -10,7 +10,7 @@ import * as Replies from "../../../src/internal/server/core/replies/replyCodec.t
 import type { Definition, Message } from "../../../src/internal/server/definition/model.ts"
 import { Agendas, EMPTY } from "../../../src/internal/server/storage/agenda/row.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
-import * as Chunks from "../../../src/internal/store/transaction/chunks.ts"
+import * as Chunks from "../../../src/internal/store/transaction/operations/chunks.ts"
 import { makeRandom, seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { mutateBytes, mutateList, randomBytes, randomValue } from "./bytes.ts"

@@ -1,7 +1,7 @@
 /** Child process of the linearizability test: `node child.ts <store> <root> <role> <version>`. It executes requests. */
 import { Cause, Effect, FiberSet, Layer, Logger, Option, Stream } from "effect"
 import { Tenant } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { backendOf } from "../../server/hosting/shared.ts"
 import { prefixOf } from "./checker.ts"
 import * as Lists from "./lists.ts"

@@ -1,7 +1,7 @@
 /** The servers of the linearizability test, and the messages between the test and its child processes. */
 import { Effect, Schema } from "effect"
 import { DgenServer, Transaction, type Tuple } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { type Prefix, prefixOf } from "./checker.ts"
 
 export const TENANT = ["lists"]

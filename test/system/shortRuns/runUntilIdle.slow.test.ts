@@ -5,7 +5,7 @@ import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant, T
 import { DgenTest, Simulation } from "effect-dgen/testing"
 import { Activity } from "effect/workflow"
 import { Members } from "../../../src/internal/server/hosting/membership.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { within } from "../../support/within.ts"

@@ -5,7 +5,7 @@
  */
 import { Effect, Exit, Layer, Random, Schema } from "effect"
 import { DgenServer, Tenant, Transaction, type Tuple } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 

@@ -6,7 +6,7 @@ import { Effect, Exit, Layer, Random, Schema, Stream } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { Floors, getEventKeys } from "../../../src/internal/server/features/events/layout.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 

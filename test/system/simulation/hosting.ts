@@ -15,7 +15,7 @@ import { alarmKey, Alarms } from "../../../src/internal/server/storage/alarmInde
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import { Headers, ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
 import { Timers } from "../../../src/internal/server/storage/timers/storage.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { retryOnBackendError } from "./retry.ts"

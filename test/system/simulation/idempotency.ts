@@ -9,7 +9,7 @@ import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "ef
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { Outboxes, WaitingCount } from "../../../src/internal/server/features/outbox/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import * as Check from "../../../src/testing/Check.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"

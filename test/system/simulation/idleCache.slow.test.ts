@@ -8,7 +8,7 @@ import { Backend, DgenServer, StateCodec, Tenant } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { loadFailureKey, recordLoadFailure } from "../../../src/internal/server/storage/loadFailure.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { run } from "../../../src/testing/Simulation.ts"
 
 class Cell extends DgenServer.Service<Cell>()("Cell", {

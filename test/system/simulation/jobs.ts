@@ -8,7 +8,7 @@ import { toLatin1 } from "../../../src/internal/base/encoding/bytes.ts"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { Immediate, Scheduled } from "../../../src/internal/jobs/definition/layout.ts"
 import { Heartbeats, Leases } from "../../../src/internal/jobs/storage/leaseRecords.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 

@@ -7,7 +7,7 @@
  */
 import { Effect, Exit, Option, Random, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import * as Check from "../../../src/testing/Check.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"

@@ -4,7 +4,7 @@ import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
 

@@ -4,7 +4,7 @@
  */
 import { Effect, Exit, Schema } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import * as Check from "../../../src/testing/Check.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { awaitDrained } from "./journal.ts"

@@ -7,7 +7,7 @@ import { alarmKey } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { readTimerPage } from "../../../src/internal/server/storage/timers/read.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { Counter, host, makeTuid, test } from "./counters.ts"
 
 const serverKeys = (tuid: ReadonlyArray<string | number>) =>

@@ -5,7 +5,7 @@ import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dg
 import { vi } from "vitest"
 import { StateEntry } from "../../../src/internal/server/core/instance/stateCache.ts"
 import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 import { makeApplication } from "../../store/tenant/everyWork.ts"
 import { cronLayer, Hosted, hostLayer, readCounts, serve, start, Started, tenant, Tick, Work } from "./rewind.ts"

@@ -6,7 +6,7 @@ import { Simulation } from "effect-dgen/testing"
 import { type Load, LOADS } from "../../../bench/scale/loads.ts"
 import { measure } from "../../../bench/scale/measure.ts"
 import { CleanerCursor } from "../../../src/internal/jobs/maintenance/cleaner.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { seed } from "../../support/seed.ts"
 import { tenant, test } from "./counters.ts"
 

@@ -1,7 +1,7 @@
 import { Effect } from "effect"
 import { Tenant, Tuple } from "effect-dgen"
 import { type ProcessRecord, Records, Roles } from "../../../src/internal/store/keys/processTables.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 
 /** Stores the rows of a process named `other:PID`. Without a `version`, they are those that release 0.1 writes. */
 export const registerProcess = (pid: number, ageMillis = 0, added: Pick<ProcessRecord, "version"> = {}) =>

@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { Admin, MemoryBackend, Tenant, type Tuple } from "effect-dgen"
 import { ServerList } from "../../../src/internal/queue/readyIndex.ts"
-import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 
 const store = Layer.provide(Tenant.layer(["t"]), MemoryBackend.layer)
 

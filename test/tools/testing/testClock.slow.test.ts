@@ -4,7 +4,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, BackendError, MemoryBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as path from "node:path"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { countSleeps, Hosted, inOwnTenantLayer, makeApplication, Reports, Started } from "./application.ts"
 

@@ -9,7 +9,7 @@ import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { DurableClock, Workflow } from "effect/workflow"
 import { nextRecordRemoval } from "../../../src/internal/server/storage/agenda/expiry.ts"
-import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { Hosted, inOwnTenantLayer, makeApplication, Reports } from "./application.ts"
 
 const DAY = 86_400_000

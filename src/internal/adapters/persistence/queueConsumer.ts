@@ -43,7 +43,7 @@ import type { LeasedJob } from "../../jobs/worker/leases.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import type { WorkGate } from "../../store/tenant/workGate.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
-import { awaitStoreDuringShutdown, completeWrite } from "../../store/transaction/storeWaits.ts"
+import { awaitStoreDuringShutdown, completeWrite } from "../../store/transaction/time/storeWaits.ts"
 
 /** Time for which a taker waits for its outcome to be recorded during an outage. The loop keeps trying afterwards. */
 const SETTLE_TIMEOUT_MILLIS = 120_000

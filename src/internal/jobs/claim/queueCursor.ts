@@ -19,7 +19,7 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import type { RangeRead } from "../../store/transaction/reads/reads.ts"
+import type { RangeRead } from "../../store/transaction/cache/reads.ts"
 import { type Lane, LANES } from "../definition/lanes.ts"
 import {
   Immediate,

@@ -7,7 +7,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { oneAtATime } from "../../store/transaction/attempt/oneAtATime.ts"
+import { oneAtATime } from "../../store/transaction/operations/oneAtATime.ts"
 import {
   ADD_OPTIONS,
   getJobKeys,

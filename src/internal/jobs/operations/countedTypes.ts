@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { withAttempt } from "../../store/transaction/service.ts"
+import { withAttempt } from "../../store/transaction/attempt/service.ts"
 import { elementToMapKey, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import { formatJobs } from "../definition/typeNames.ts"
 

@@ -9,7 +9,7 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { oneAtATime } from "../../store/transaction/attempt/oneAtATime.ts"
+import { oneAtATime } from "../../store/transaction/operations/oneAtATime.ts"
 import { getJobKeys, type JobTypeModel, validateElement } from "../definition/model.ts"
 import { getFencingToken, type Job } from "../storage/job.ts"
 import { leasedKeys } from "../storage/load.ts"

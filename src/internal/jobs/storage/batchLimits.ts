@@ -9,10 +9,10 @@ import type { BackendError } from "../../../BackendError.ts"
 import { cappedBackoff, type RetryOptions, retryUntilSuccess } from "../../base/background/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { isCausedByTransaction } from "../../store/transaction/failures.ts"
+import { withAttempt } from "../../store/transaction/attempt/service.ts"
+import { isCausedByTransaction } from "../../store/transaction/failures/failures.ts"
 import { transactReportingFailures } from "../../store/transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../../store/transaction/retries/transactionState.ts"
-import { withAttempt } from "../../store/transaction/service.ts"
 
 /** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
 export const MAX_BATCH_JOBS = 500

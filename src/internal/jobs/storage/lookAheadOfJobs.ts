@@ -5,8 +5,8 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
+import { withAttempt } from "../../store/transaction/attempt/service.ts"
 import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
-import { withAttempt } from "../../store/transaction/service.ts"
 import type { JobScope } from "../definition/model.ts"
 import { BatchBudget } from "./batchLimits.ts"
 import { tryLoad } from "./load.ts"

@@ -5,7 +5,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { ServerList } from "../../queue/readyIndex.ts"
-import { withAttempt } from "../../store/transaction/service.ts"
+import { withAttempt } from "../../store/transaction/attempt/service.ts"
 import type { Definition } from "../definition/model.ts"
 
 /** The validated options of `list`. */

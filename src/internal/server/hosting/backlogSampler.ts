@@ -26,7 +26,7 @@ import { startSampler } from "../../store/monitoring/sampler.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
-import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
+import { storeTimeMillis } from "../../store/transaction/time/storeTime.ts"
 import {
   measureQueues,
   type QueueSample,

@@ -13,7 +13,7 @@
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import type { Read } from "../../store/transaction/reads/reads.ts"
+import type { Read } from "../../store/transaction/cache/reads.ts"
 import type { ServerInstance } from "../core/instance/instance.ts"
 import { LARGE_STATE_BYTES } from "../core/instance/largeStates.ts"
 import { catalogKey } from "../core/instance/reads.ts"

@@ -9,7 +9,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { type IndexKeys, type LogName, trimLog } from "../../queue/notificationLog.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { readAfter } from "../../store/transaction/logCursor.ts"
+import { readAfter } from "../../store/transaction/operations/logCursor.ts"
 
 export class LogReader {
   readonly name: LogName

@@ -36,7 +36,7 @@ import { decodeMsgpack, setOwnProperty } from "../../base/encoding/msgpack.ts"
 import { packTransient } from "../../base/encoding/transientKeys.ts"
 import { decodeWtf8, encodeWtf8 } from "../../base/encoding/wtf8.ts"
 import { isBytes } from "../../base/platform/realms.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import { isOrderKey } from "./fractionalIndex.ts"
 import { unpack } from "./packs.ts"
 

@@ -33,8 +33,8 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
+import { exemptFromComparison } from "../../store/transaction/guards/strictMode.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
-import { exemptFromComparison } from "../../store/transaction/strictMode.ts"
 
 const Flag = Schema.optionalKey(Schema.Boolean)
 

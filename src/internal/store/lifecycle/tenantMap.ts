@@ -38,7 +38,7 @@ import { CurrentReceiverStarts } from "../fields/starts.ts"
 import { checkPath, failInvalid, formatTenantPath } from "../tenant/path.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../tenant/service.ts"
 import { addWorkerShutdown, CurrentWorkerGroup, WorkerGroup } from "../tenant/workerGroup.ts"
-import { guardOperation } from "../transaction/operationGuard.ts"
+import { guardOperation } from "../transaction/guards/operationGuard.ts"
 import { findTenant, type FoundTenant, layerOfFound } from "./layer.ts"
 
 /**

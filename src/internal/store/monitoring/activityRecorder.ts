@@ -20,11 +20,11 @@ import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
 import type { Keyspace } from "../transaction/attempt/attempt.ts"
+import { withAttempt } from "../transaction/attempt/service.ts"
 import { transact } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
-import { withAttempt } from "../transaction/service.ts"
-import { storeTimeMillis } from "../transaction/storeTime.ts"
-import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import { storeTimeMillis } from "../transaction/time/storeTime.ts"
+import { awaitStoreDuringShutdown } from "../transaction/time/storeWaits.ts"
 import {
   accumulate,
   accumulateAll,

@@ -27,7 +27,7 @@ import type { TenantRuntime } from "../tenant/service.ts"
 import { isPausedIn } from "../tenant/workGate.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
-import { storeTimeMillis } from "../transaction/storeTime.ts"
+import { storeTimeMillis } from "../transaction/time/storeTime.ts"
 import { PollGate } from "../watches/pollGate.ts"
 import { takeSample } from "./sampler.ts"
 

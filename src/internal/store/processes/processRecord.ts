@@ -42,7 +42,7 @@ import { identifyProcess, Process, type ProcessRecord, Records, Roles } from "..
 import { MAX_CALL_TIMEOUT_MILLIS } from "../table/limits.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
-import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import { awaitStoreDuringShutdown } from "../transaction/time/storeWaits.ts"
 import * as Heartbeat from "./backendHeartbeat.ts"
 
 const RENEWAL_MILLIS = 10 * 60_000

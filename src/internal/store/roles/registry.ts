@@ -39,8 +39,8 @@ import { type HeartbeatUser, RENEWAL_MILLIS } from "../processes/backendHeartbea
 import { hasLostRoles, readRegistered, type Registered, sweepRoles } from "../processes/processRecord.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { type Transaction, withAttempt } from "../transaction/attempt/service.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
-import { type Transaction, withAttempt } from "../transaction/service.ts"
 import { PollGate, pollingTenants } from "../watches/pollGate.ts"
 
 /** The delay before a renewal. A layer that is closing can end all its roles in that time, and then needs none. */

@@ -22,7 +22,7 @@ const constants = (name: ReadonlyArray<string | number>): Key.Columns =>
 const spaceColumns = (space: AnySpace | undefined): Key.Columns =>
   space === undefined ? [] : [...spaceColumns(space.parent), ...constants(space.name), ...space.columns]
 
-/** The stored keys of a chunked value end with these columns (`store/transaction/chunks.ts`). */
+/** The stored keys of a chunked value end with these columns (`store/transaction/operations/chunks.ts`). */
 const CHUNK_COLUMNS = [Key.integer("chunk"), Key.integer("chunks")]
 
 export interface Location {

@@ -16,7 +16,7 @@ import { packTransient } from "../../base/encoding/transientKeys.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { mapRead } from "../../base/runtime/eager.ts"
 import type { Attempt, ReadMode } from "../transaction/attempt/attempt.ts"
-import * as Chunks from "../transaction/chunks.ts"
+import * as Chunks from "../transaction/operations/chunks.ts"
 import * as Key from "./key.ts"
 import type * as Value from "./value.ts"
 

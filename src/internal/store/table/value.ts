@@ -116,5 +116,5 @@ export const fields = <const F extends Record<string, Field>>(
 export const tuple = <const C extends Key.Columns>(...columns: C): Codec<Key.Of<C>> =>
   custom((elements) => Tuple.pack(elements), (packed) => Key.unpackAll(columns, packed, 0))
 
-/** A value of any length, stored as chunks (`store/transaction/chunks.ts`). */
+/** A value of any length, stored as chunks (`store/transaction/operations/chunks.ts`). */
 export const chunked = <A>(codec: Codec<A>): Codec<A> => ({ ...codec, isChunked: true })

@@ -19,7 +19,7 @@ import { Probe } from "../keys/processTables.ts"
 import type { Keyspace } from "../transaction/attempt/attempt.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
-import { awaitInterruptedWrite, awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import { awaitInterruptedWrite, awaitStoreDuringShutdown } from "../transaction/time/storeWaits.ts"
 
 const MAX_QUEUED_KEYS = 100_000
 

@@ -35,9 +35,9 @@ import { yieldToScheduler } from "../../base/scheduling/scheduler.ts"
 import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
-import { isPermanentFailure } from "../transaction/failures.ts"
+import type { Transaction } from "../transaction/attempt/service.ts"
+import { isPermanentFailure } from "../transaction/failures/failures.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
-import type { Transaction } from "../transaction/service.ts"
 import type { TenantRuntime } from "./service.ts"
 
 /** Maximum number of feeds that one transaction loads. */

@@ -19,7 +19,7 @@ import { logDebug } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
-import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import { awaitStoreDuringShutdown } from "../transaction/time/storeWaits.ts"
 
 const APPENDS_PER_TRIM = 1_000
 

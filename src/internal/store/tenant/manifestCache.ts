@@ -5,7 +5,7 @@
  */
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
-import { isRunTwice } from "../transaction/strictMode.ts"
+import { isRunTwice } from "../transaction/guards/strictMode.ts"
 
 export class ManifestCache {
   /** The epoch in which each manifest was up to date, by keyspace and subject. */

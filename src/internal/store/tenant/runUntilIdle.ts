@@ -18,7 +18,7 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import { transact } from "../transaction/retries/retryLoop.ts"
-import { observeWrites } from "../transaction/storeWaits.ts"
+import { observeWrites } from "../transaction/time/storeWaits.ts"
 import { getIdleChecks, IDLE_ROUNDS, NOW, sleepLive } from "./idleChecks.ts"
 import type { TenantRuntime } from "./service.ts"
 

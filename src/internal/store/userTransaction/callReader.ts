@@ -29,7 +29,7 @@ import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { AttemptSlices } from "../../base/scheduling/scheduler.ts"
 import { Attempt, type Keyspace } from "../transaction/attempt/attempt.ts"
-import type { RangeRead } from "../transaction/reads/reads.ts"
+import type { RangeRead } from "../transaction/cache/reads.ts"
 import { overlappingWrites } from "./overlappingWrites.ts"
 import type { EncodedMutation, ReadDigest, ReadResults, UserCall } from "./userCall.ts"
 

@@ -14,7 +14,7 @@ import {
 } from "../../backend/postgres/common/errors.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
-import { rejection } from "../transaction/failures.ts"
+import { rejection } from "../transaction/failures/failures.ts"
 
 /**
  * Connects `transactWith` to the transaction of any database library. The docs have adapters for Drizzle, Kysely, Knex

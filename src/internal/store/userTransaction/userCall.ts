@@ -17,7 +17,7 @@ import { type CallFunction, callSql, enableTriggerSql } from "../../backend/post
 import type { Refusal } from "../../backend/postgres/userTransaction/stagedWrites.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import type { RangeRead } from "../transaction/reads/reads.ts"
+import type { RangeRead } from "../transaction/cache/reads.ts"
 import { invalidArgument, misconfiguration, queryJson, type UserClient } from "./clientAdapter.ts"
 
 /** Describes the transaction that is open on the application's client. */

@@ -38,9 +38,9 @@ import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers
 import { ANY_KEY } from "../../base/time/testTime.ts"
 import { WatchBuckets } from "../keys/layout.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
+import { withAttempt } from "../transaction/attempt/service.ts"
 import { transact } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
-import { withAttempt } from "../transaction/service.ts"
 import { signalKey } from "./watch.ts"
 import { fallbacks, POLL_INTERVAL_MILLIS } from "./watchLoop.ts"
 

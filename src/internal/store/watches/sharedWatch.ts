@@ -39,9 +39,9 @@ import { backgroundLoop } from "../../base/background/backgroundLoop.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { withCleanContext } from "../../base/platform/asyncContext.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { CurrentAttempt } from "../transaction/attempt/service.ts"
 import { runTransaction, transact } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
-import { CurrentAttempt } from "../transaction/service.ts"
 import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
 
 interface Listener {

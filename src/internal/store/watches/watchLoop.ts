@@ -39,9 +39,9 @@ import { isPollDormant, setTimeoutAfterWrite } from "../../base/time/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
 import { ANY_KEY, type Concern, getTestTime, NO_KEY } from "../../base/time/testTime.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { CurrentAttempt, type Transaction } from "../transaction/attempt/service.ts"
 import { transact } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
-import { CurrentAttempt, type Transaction } from "../transaction/service.ts"
 import { PollGate, type PollTarget } from "./pollGate.ts"
 
 /** Maximum time between polls, which bounds the delay that a lost watch can cause. */

@@ -18,7 +18,7 @@ import { removedError } from "../../backend/shared/errors.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { CurrentDryRun } from "../../base/runtime/dryRun.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
-import { rejection } from "../../store/transaction/failures.ts"
+import { rejection } from "../../store/transaction/failures/failures.ts"
 import { replaceQueueFactory } from "./queues.ts"
 import { InvalidLayer } from "./report.ts"
 

@@ -17,7 +17,7 @@ import { countStates } from "../../jobs/operations/list.ts"
 import type * as Table from "../../store/table/table.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { type Transaction, withAttempt } from "../../store/transaction/service.ts"
+import { type Transaction, withAttempt } from "../../store/transaction/attempt/service.ts"
 import { adaptively, readAdaptively, runTransaction, streamRows } from "../admin/operation/scan.ts"
 import { type Counts, type Finding, Groups, type Problem, type Report } from "./report.ts"
 

@@ -17,7 +17,7 @@ import { Timers } from "../../server/storage/timers/storage.ts"
 import * as Key from "../../store/table/key.ts"
 import type * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import type { CheckedPage } from "./check.ts"
 import type { Problem } from "./report.ts"
 

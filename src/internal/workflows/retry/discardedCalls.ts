@@ -11,7 +11,7 @@
  */
 import { fromLibrary, mayBeInEffect } from "../../executions/replies.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import type { StoredExit } from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
 import { listSentCalls, type SentCall } from "../storage/serverCalls.ts"

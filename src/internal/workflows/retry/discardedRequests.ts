@@ -9,7 +9,7 @@
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { fitToKey } from "../../executions/fitToKey.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import { toFunctionKey } from "../run/idempotencyKeys.ts"
 import { firstAttemptOf } from "../storage/firstAttempts.ts"
 import * as Layout from "../storage/layout.ts"

@@ -19,7 +19,7 @@ import {
 import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { identitiesOf, SideEffectIdentities } from "../../store/transaction/identities.ts"
+import { identitiesOf, SideEffectIdentities } from "../../store/transaction/operations/identities.ts"
 import { CurrentFrame } from "../run/runState.ts"
 import type { Task } from "../run/task.ts"
 import { type Address, toAddressKey } from "../storage/layout.ts"

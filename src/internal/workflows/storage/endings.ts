@@ -11,7 +11,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { fitToKey } from "../../executions/fitToKey.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import * as Layout from "./layout.ts"
 
 /** Returns the event key of the ending that waits for `work`. */

@@ -5,7 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import * as Layout from "./layout.ts"
 
 /** A damaged entry counts as missing. */

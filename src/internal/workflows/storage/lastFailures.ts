@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import { type Address, decodeEntry, keyOf, type Path } from "./layout.ts"
 
 const LastFailure = Schema.Struct({

@@ -8,10 +8,14 @@ import { jitteredMillis } from "../../base/background/backgroundLoop.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { isCausedByTransaction, isPermanentFailure, isTooManyRequests } from "../../store/transaction/failures.ts"
+import type { Transaction } from "../../store/transaction/attempt/service.ts"
+import {
+  isCausedByTransaction,
+  isPermanentFailure,
+  isTooManyRequests
+} from "../../store/transaction/failures/failures.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import type { TransactionOptions } from "../../store/transaction/retries/transactionState.ts"
-import type { Transaction } from "../../store/transaction/service.ts"
 import { type Address, formatAddress } from "./layout.ts"
 
 /** Returns the delay before the retry that follows `failures` earlier retries, in milliseconds. */

@@ -14,7 +14,7 @@ import type { JobScope, PlaceRules } from "../../jobs/definition/model.ts"
 import { freePlace, hasPlace, readDeclaredLimit } from "../../jobs/storage/places.ts"
 import { decodeRow } from "../../jobs/storage/row.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../store/transaction/chunks.ts"
+import * as Chunks from "../../store/transaction/operations/chunks.ts"
 import { type Address, decodeEntry, isUnfinished, keyOf, peekState, type State } from "./layout.ts"
 
 const concurrencyKeyIn = (state: State | undefined): Tuple.Element | undefined =>

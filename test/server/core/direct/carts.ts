@@ -2,7 +2,7 @@
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import type { Attempt } from "../../../../src/internal/store/transaction/attempt/attempt.ts"
-import { CurrentAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 
 export class Cart extends DgenServer.Service<Cart>()("Cart", {
   hosted: true,

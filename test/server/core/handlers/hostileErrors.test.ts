@@ -5,7 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Logger, Metric, References, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant, Transaction } from "effect-dgen"
-import { CurrentAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { hostileNames, hostileValues, isPresentable } from "../../../support/hostileValues.ts"
 import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema, Stream } from "effect"
 import { DgenServer, StateCodec, Tenant, Transaction } from "effect-dgen"
-import { CurrentAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { CurrentAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { failWithDefect } from "../../../support/defects.ts"
 import { remoteTenant } from "../../../support/remoteLink.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"

@@ -4,7 +4,7 @@ import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../../../src/internal/base/encoding/tuple/ranges.ts"
 import { eventsPrefix } from "../../../../src/internal/server/features/events/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
-import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
 

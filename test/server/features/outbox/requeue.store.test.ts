@@ -5,7 +5,7 @@ import { Admin, DgenServer, Tenant, type Transaction } from "effect-dgen"
 import { writeJob } from "../../../../src/internal/jobs/storage/indexes.ts"
 import { JobRows, type StoredJobRow } from "../../../../src/internal/jobs/storage/row.ts"
 import { actionJobScope, actionJobType } from "../../../../src/internal/server/features/outbox/storage.ts"
-import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { makeTests, until } from "../../support.ts"
 

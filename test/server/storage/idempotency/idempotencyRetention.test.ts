@@ -6,7 +6,7 @@ import { getServerMetrics } from "../../../../src/internal/server/definition/met
 import { Agendas } from "../../../../src/internal/server/storage/agenda/row.ts"
 import { DroppedCasts } from "../../../../src/internal/server/storage/idempotency/droppedCasts.ts"
 import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"
-import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { bytes } from "../../../support/driver.ts"
 import { itVirtual } from "../../../support/itVirtual.ts"
 import { inTable } from "../../../support/matchers.ts"

@@ -4,7 +4,7 @@ import { DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { readAgenda } from "../../../../src/internal/server/storage/agenda/access.ts"
 import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
-import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { computeExecutionId } from "../../../../src/internal/workflows/storage/executionKeys.ts"
 import { deathNotice, type Handled, isRepaired, type Run, type State } from "./journal.ts"
 import { type Definition, has, type Host, type Sender, type Server, type Step, type Version } from "./plan.ts"

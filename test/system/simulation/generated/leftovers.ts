@@ -3,7 +3,7 @@ import { Effect } from "effect"
 import { Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../../../src/internal/base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../../src/internal/base/encoding/unpackOrEmpty.ts"
-import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { printElement } from "../../../../src/internal/tools/admin/display/tupleSyntax.ts"
 import type { Plan } from "./plan.ts"
 

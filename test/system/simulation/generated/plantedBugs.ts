@@ -123,7 +123,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "a handler's work gets its identity from the transaction, so a restore changes it",
-    file: "store/transaction/identities.ts",
+    file: "store/transaction/operations/identities.ts",
     text: "identitiesOf(tx).next(creation)",
     replacement: `new IdentitySource(tx.transactionId, identitiesOf(tx).next(creation)).next(creation)`,
     seeds: [266],

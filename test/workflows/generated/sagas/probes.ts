@@ -1,7 +1,7 @@
 /** Tries the retries that must be refused, and checks that a compensation which keeps failing is a problem. */
 import { Effect } from "effect"
 import { Admin, Tenant } from "effect-dgen"
-import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { readSteps } from "../../../../src/internal/tools/admin/workflows/steps.ts"
 import { listViolated } from "./checkCalls.ts"
 import { type End, has, historyOf, isCall, isDecision, isUnanswered, type Journal } from "./journal.ts"

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import { ChangeTimer, monotonicTimeMillis } from "../../../base/time/clock.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
+import { exemptFromComparison } from "../../../store/transaction/guards/strictMode.ts"
 import type { ServerHeader, ServerLock } from "../../storage/header.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { remainingLockMillis } from "../locks/lockExpiry.ts"

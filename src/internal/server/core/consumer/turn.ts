@@ -25,9 +25,9 @@ import {
   isCausedByTransaction,
   isConflict,
   isStoreFailure
-} from "../../../store/transaction/failures.ts"
+} from "../../../store/transaction/failures/failures.ts"
+import { ImpureTransaction, StrictMode } from "../../../store/transaction/guards/strictMode.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
-import { ImpureTransaction, StrictMode } from "../../../store/transaction/strictMode.ts"
 import { HandlerTimeout } from "../../definition/errors/errors.ts"
 import { record, recordRetry } from "../../definition/metrics.ts"
 import { serverIdentity } from "../../storage/layout.ts"

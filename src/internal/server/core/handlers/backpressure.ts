@@ -15,7 +15,7 @@ import { getValidator, isTooDeep } from "../../../base/encoding/codec.ts"
 import { UnstorableValue } from "../../../base/encoding/codecError.ts"
 import { sharedValue } from "../../../base/platform/acrossCopies.ts"
 import { JobTooLarge } from "../../../jobs/definition/errors.ts"
-import { isConflict, isUnstorable } from "../../../store/transaction/failures.ts"
+import { isConflict, isUnstorable } from "../../../store/transaction/failures/failures.ts"
 import {
   InvalidOption,
   InvalidTuid,

@@ -13,7 +13,7 @@ import * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
 import { recordActivity } from "../../../store/monitoring/activityRecorder.ts"
 import type { Attempt, Keyspace } from "../../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../../store/transaction/chunks.ts"
+import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 
 export interface QueueSample {

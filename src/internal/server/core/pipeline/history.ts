@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import { getMask } from "../../../base/redaction/deriveMask.ts"
 import { currentTraceContext, spanTraceContext } from "../../../base/telemetry/traceContext.ts"
 import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
-import { traceToStore } from "../../../store/transaction/strictMode.ts"
+import { traceToStore } from "../../../store/transaction/guards/strictMode.ts"
 import { appendHistory, clearHistory, type NewEntry, resizeAndAppend } from "../../features/history/storage.ts"
 import type { AppliedMessage, Batch } from "./model.ts"
 

@@ -12,7 +12,7 @@
  */
 import * as Envelopes from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
+import { exemptFromComparison } from "../../../store/transaction/guards/strictMode.ts"
 import type { PreparedActions } from "../actions/prepare.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
 import type { LimitPermit } from "../instance/limit.ts"

@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import { describeProblem, type ErrorText } from "../../../queue/itemHeader.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../../store/transaction/chunks.ts"
+import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
 import { scheduleWaitingMarkerExpiry } from "../../storage/agenda/waitingMarkerExpiry.ts"
 import type { ServerHeader, ServerLock } from "../../storage/header.ts"

@@ -39,9 +39,9 @@ import { telemetrySettings } from "../../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exclusiveSection } from "../../../store/transaction/attempt/exclusiveSection.ts"
-import { leaveBody, refuseBody } from "../../../store/transaction/bodyGuard.ts"
-import { abortBody, SPLIT_ADVICE } from "../../../store/transaction/failures.ts"
-import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/attempt/service.ts"
+import { abortBody, SPLIT_ADVICE } from "../../../store/transaction/failures/failures.ts"
+import { leaveBody, refuseBody } from "../../../store/transaction/guards/bodyGuard.ts"
 import {
   type CheckedMessage,
   checkMessage,

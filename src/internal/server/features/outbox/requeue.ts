@@ -24,9 +24,9 @@ import { JobRows, readData, type StoredJobRow } from "../../../jobs/storage/row.
 import { isIntact } from "../../../store/table/table.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { withAttempt } from "../../../store/transaction/attempt/service.ts"
 import { lookAheadOnMiss } from "../../../store/transaction/reads/lookAhead.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { withAttempt } from "../../../store/transaction/service.ts"
 import { actionJobScope, appendToOutbox, readStoredTags, unpackActionTuid } from "./storage.ts"
 
 /** Maximum number of actions that one transaction reads or requeues. */

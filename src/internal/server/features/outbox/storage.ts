@@ -25,7 +25,7 @@ import { genericJobScope, type JobScope } from "../../../jobs/definition/model.t
 import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import { addEncoded } from "../../../jobs/operations/operations.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import type { Read } from "../../../store/transaction/reads/reads.ts"
+import type { Read } from "../../../store/transaction/cache/reads.ts"
 import { Heads, NextSequences, type OutboxEntry, Tags, WaitingActions, WaitingCount } from "./layout.ts"
 
 /** The tag given to rows that cannot be decoded. */

@@ -14,7 +14,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../../store/transaction/chunks.ts"
+import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 import { LockedMessages, type ServerKeys } from "../layout.ts"
 import { TimerMessageKeys } from "./storage.ts"
 

@@ -27,7 +27,7 @@ import { isTime } from "../../../store/table/limits.ts"
 import * as Table from "../../../store/table/table.ts"
 import * as Value from "../../../store/table/value.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../../store/transaction/chunks.ts"
+import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 
 const FORMAT = 1
 

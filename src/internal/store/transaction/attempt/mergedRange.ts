@@ -6,7 +6,7 @@ import type * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { addBytes } from "../../../base/encoding/counters.ts"
-import type { RangeRead } from "../reads/reads.ts"
+import type { RangeRead } from "../cache/reads.ts"
 import type { Overlay } from "./overlay.ts"
 
 /**

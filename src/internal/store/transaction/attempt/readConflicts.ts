@@ -5,7 +5,7 @@
 import type { KeyRange, KeyValue } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { keyAfter, SingleKeyRange } from "../../../base/encoding/singleKey.ts"
-import type { RangeRead } from "../reads/reads.ts"
+import type { RangeRead } from "../cache/reads.ts"
 import { addSize, keyRangeSize, keySize, type SizedAttempt } from "./sizeLimits.ts"
 
 export class ReadConflicts {

@@ -11,7 +11,7 @@ import {
   VALUE_LIMIT_BYTES
 } from "../../../../Backend.ts"
 import * as BackendError from "../../../../BackendError.ts"
-import { SPLIT_ADVICE } from "../failures.ts"
+import { SPLIT_ADVICE } from "../failures/failures.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */
 const MAX_USER_VERSIONS = 65_535

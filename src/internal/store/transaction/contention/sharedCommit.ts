@@ -46,7 +46,7 @@ import { completesWithin, monotonicMillis } from "../../../base/time/clock.ts"
 import { getTestTime } from "../../../base/time/testTime.ts"
 import { Attempt } from "../attempt/attempt.ts"
 import { AttemptCommitRequest } from "../attempt/commitRequest.ts"
-import { storeTimeMillis } from "../storeTime.ts"
+import { storeTimeMillis } from "../time/storeTime.ts"
 
 /** Time after which no further member starts. It bounds the delay of the first member, and the risk of a conflict. */
 const MAX_START_MILLIS = 100

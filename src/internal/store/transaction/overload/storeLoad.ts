@@ -32,7 +32,7 @@ import type { WorkScheduler } from "../../../base/scheduling/scheduler.ts"
 import { byClass, type SharedClass } from "../../../base/scheduling/workClass.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../../base/time/sharedTimers.ts"
 import type { Attempt } from "../attempt/attempt.ts"
-import { isGateClosed, toWaiterError } from "../failures.ts"
+import { isGateClosed, toWaiterError } from "../failures/failures.ts"
 
 /**
  * The number of slots of each class. A limit grows beyond `initial` while attempts take at most `fastFraction` of

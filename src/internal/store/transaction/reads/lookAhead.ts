@@ -28,9 +28,9 @@ import type { DriverTransaction } from "../../../../Backend.ts"
 import { defaultTracer } from "../../../base/platform/effectInternals.ts"
 import { allReads, deriveRead, isResolved } from "../../../base/runtime/eager.ts"
 import { Attempt } from "../attempt/attempt.ts"
-import { provideAttempt, type Transaction } from "../service.ts"
-import type { ReadCache } from "./readCache.ts"
-import type { RangeRead } from "./reads.ts"
+import { provideAttempt, type Transaction } from "../attempt/service.ts"
+import type { ReadCache } from "../cache/readCache.ts"
+import type { RangeRead } from "../cache/reads.ts"
 
 const MAX_LOOK_AHEADS = 8
 

@@ -23,7 +23,7 @@ import { evaluateEager, isResolved } from "../../../base/runtime/eager.ts"
 import { trackStackDepth } from "../../../base/runtime/stackDepth.ts"
 import { reportInternalError } from "../../../base/telemetry/defects.ts"
 import type { Attempt } from "../attempt/attempt.ts"
-import { recordWrite, type Restore } from "../storeWaits.ts"
+import { recordWrite, type Restore } from "../time/storeWaits.ts"
 import type { CommitMarker } from "./commitMarkers.ts"
 
 export interface BodyResult<A> {

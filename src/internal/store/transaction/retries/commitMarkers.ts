@@ -47,10 +47,10 @@ import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
 import { getTestTime } from "../../../base/time/testTime.ts"
 import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "../attempt/attempt.ts"
-import { toWaiterError } from "../failures.ts"
-import { recordStoreError } from "../storeErrors.ts"
-import { storeTimeMillis } from "../storeTime.ts"
-import { completeWrite } from "../storeWaits.ts"
+import { toWaiterError } from "../failures/failures.ts"
+import { recordStoreError } from "../failures/storeErrors.ts"
+import { storeTimeMillis } from "../time/storeTime.ts"
+import { completeWrite } from "../time/storeWaits.ts"
 
 /** Age at which a commit marker is created again. This is far below the time after which a process record expires. */
 const COMMIT_MARKER_REFRESH_MILLIS = 10 * 60_000
@@ -129,7 +129,7 @@ interface ProcessRecordRow {
 
 /**
  * Where commit markers are stored. A marker is created only after the layer's recovery, which may have to create the
- * tenant again (`recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is removed.
+ * tenant again (`recovery/recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is removed.
  */
 interface CommitMarkerStore {
   readonly backend: Keyspace["backend"]

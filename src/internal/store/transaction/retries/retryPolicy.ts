@@ -31,7 +31,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { hashString } from "../../../base/encoding/hashString.ts"
 import type { Reservation } from "../contention/reservation.ts"
 import { NOT_GRANTED } from "../contention/sharedCommit.ts"
-import { isConflict, isFormatMismatch, SPLIT_ADVICE } from "../failures.ts"
+import { isConflict, isFormatMismatch, SPLIT_ADVICE } from "../failures/failures.ts"
 import type { FailedAttempt } from "./attemptOutcome.ts"
 import type { TransactionState, TransactionTarget } from "./transactionState.ts"
 
@@ -117,7 +117,7 @@ const recordUnknownCommit = <A, E>(state: TransactionState<A, E>, error: Backend
 }
 
 /**
- * Returns whether an error says that the tenant is removed or has another format. `recovery.ts` decides whether that is
+ * Returns whether an error says that the tenant is removed or has another format. `recovery/recovery.ts` decides whether that is
  * final, because it can create a tenant again that the store has lost.
  */
 const needsRecovery = ({ recovery }: TransactionTarget, error: BackendError): boolean => {

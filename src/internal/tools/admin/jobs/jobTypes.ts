@@ -28,7 +28,7 @@ import { advanceOutbox, parseActionJobType } from "../../../server/features/outb
 import { isIntact } from "../../../store/table/table.ts"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/attempt/service.ts"
 import { type LimitsRow, toLimitsRow } from "../concurrencyKeys/limitFormat.ts"
 import { formatOverdue } from "../display/format.ts"
 import { formatTypeStatus } from "../display/status.ts"

@@ -14,7 +14,7 @@ import { countCancelled, hasEndedCancelled } from "../../../jobs/storage/cancelH
 import { findParentFailure } from "../../../jobs/storage/dependents.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import type { StoredJobRow } from "../../../jobs/storage/row.ts"
-import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import { formatDuration, plural } from "../display/format.ts"
 import { command, join, say } from "../display/wording.ts"
 import { nothingSelected, search } from "../operation/operation.ts"

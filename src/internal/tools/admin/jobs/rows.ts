@@ -15,7 +15,7 @@ import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import { JobRows, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import { parseActionJobType } from "../../../server/features/outbox/storage.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import { displayKey } from "../concurrencyKeys/keyList.ts"
 import { type ElementRow, toElementRow, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import {

@@ -19,8 +19,8 @@ import type { Page } from "../../../base/encoding/page.ts"
 import { BatchSize } from "../../../base/runtime/batchSize.ts"
 import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { withAttempt } from "../../../store/transaction/attempt/service.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
-import { withAttempt } from "../../../store/transaction/service.ts"
 
 /** Number of transaction attempts before the page size is reduced. */
 const ATTEMPTS_PER_PAGE_SIZE = 2

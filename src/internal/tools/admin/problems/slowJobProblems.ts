@@ -11,7 +11,7 @@ import { coversRun, type LeaseName, Leases } from "../../../jobs/storage/leaseRe
 import { JobRows } from "../../../jobs/storage/row.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import type { Address } from "../../../workflows/storage/layout.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { formatDuration } from "../display/format.ts"

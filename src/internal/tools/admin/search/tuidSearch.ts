@@ -17,7 +17,7 @@ import { getIndexKeys, ReadyMarkers, ServerList } from "../../../queue/readyInde
 import { DeadIndex } from "../../../queue/spaces.ts"
 import type { Address } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
-import { withAttempt } from "../../../store/transaction/service.ts"
+import { withAttempt } from "../../../store/transaction/attempt/service.ts"
 
 const MAX_ROWS = 50_000
 const PAGE_ROWS = 500

@@ -38,7 +38,7 @@ import {
 } from "../../../server/features/events/projectionRows.ts"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import { summarizeError } from "../display/errorSummary.ts"
 import { formatDuration } from "../display/format.ts"
 import { publish, wordingOf } from "../display/publish.ts"

@@ -17,7 +17,7 @@ import {
   readActivity
 } from "../../../store/monitoring/activityRows.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition, requireJobType } from "../operation/nameLookup.ts"

@@ -4,7 +4,7 @@
  */
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { setPaused } from "../../../store/tenant/workGate.ts"
-import { withAttempt } from "../../../store/transaction/service.ts"
+import { withAttempt } from "../../../store/transaction/attempt/service.ts"
 import * as Input from "../operation/input.ts"
 import * as Operation from "../operation/operation.ts"
 import { findProblems } from "../problems/tenantProblems.ts"

@@ -7,7 +7,7 @@ import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import * as Chunks from "../../../store/transaction/chunks.ts"
+import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 import { type Address, decodeEntry, isUnfinished, keyOf, peekState } from "../../../workflows/storage/layout.ts"
 import { MAX_COUNT } from "../operation/counts.ts"
 

@@ -11,7 +11,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import { deriveRead, isResolved } from "../../../base/runtime/eager.ts"
 import type { AttemptSlices } from "../../../base/scheduling/scheduler.ts"
-import { abortBody } from "../failures.ts"
+import { abortBody } from "../failures/failures.ts"
 
 export interface ReadingAttempt {
   failure: BackendError | undefined
@@ -23,7 +23,7 @@ export interface ReadingAttempt {
   readListeners: Set<() => void> | undefined
   /** Keeps the body within the time slices, if it can run the application's code. */
   timeSlices: AttemptSlices | undefined
-  /** Called when a read misses the cache. It may return a prefetch (`lookAhead.ts`), for which the read waits first. */
+  /** Called when a read misses the cache. It may return a prefetch (`reads/lookAhead.ts`), for which the read waits first. */
   onMiss: (() => Effect.Effect<unknown> | undefined) | undefined
 }
 

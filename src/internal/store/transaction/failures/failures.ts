@@ -3,10 +3,10 @@
  * or job that the transaction handles. An outage would otherwise turn healthy messages into dead letters.
  */
 import * as Effect from "effect/Effect"
-import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../../BackendError.ts"
-import { backendError } from "../../backend/shared/errors.ts"
-import { isInstanceOf } from "../../base/diagnostics/safeInspection.ts"
-import { sharedValue } from "../../base/platform/acrossCopies.ts"
+import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../../../BackendError.ts"
+import { backendError } from "../../../backend/shared/errors.ts"
+import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
+import { sharedValue } from "../../../base/platform/acrossCopies.ts"
 
 const LIMIT_REASONS: ReadonlySet<Reason["_tag"]> = new Set([
   "EntryTooLarge",

@@ -21,9 +21,9 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import type * as Option from "effect/Option"
-import { type Backend, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
-import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
-import { completesWithin, monotonicMillis } from "../../base/time/clock.ts"
+import { type Backend, TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
+import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
+import { completesWithin, monotonicMillis } from "../../../base/time/clock.ts"
 
 /** Long enough for a commit of a healthy store, and short compared with the timeouts of applications. */
 export const INTERRUPTED_WAIT_MILLIS = 250

@@ -3,14 +3,14 @@
  * commit order, so writers need no shared counter, and a reader only has to remember its last key.
  */
 import * as Effect from "effect/Effect"
-import type { KeyValue } from "../../../Backend.ts"
-import * as Tuple from "../../../Tuple.ts"
-import { viewAt } from "../../base/encoding/fixedWidth.ts"
-import { keyAfter } from "../../base/encoding/singleKey.ts"
-import * as Ranges from "../../base/encoding/tuple/ranges.ts"
-import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
-import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
-import type { Attempt } from "./attempt/attempt.ts"
+import type { KeyValue } from "../../../../Backend.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { viewAt } from "../../../base/encoding/fixedWidth.ts"
+import { keyAfter } from "../../../base/encoding/singleKey.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { packStampedTuple } from "../../../base/encoding/tuple/writer.ts"
+import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
+import type { Attempt } from "../attempt/attempt.ts"
 
 /** Returns the key of a new entry, which follows those of earlier commits and those that `tx` has already appended. */
 export const nextEntryKey = (

@@ -11,11 +11,11 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Schema from "effect/Schema"
-import type { Mutation } from "../../../Backend.ts"
-import * as Tuple from "../../../Tuple.ts"
-import { tryOr } from "../../base/diagnostics/safeInspection.ts"
-import { Attempt } from "./attempt/attempt.ts"
-import { provideAttempt, type Transaction } from "./service.ts"
+import type { Mutation } from "../../../../Backend.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
+import { Attempt } from "../attempt/attempt.ts"
+import { provideAttempt, type Transaction } from "../attempt/service.ts"
 
 /** Whether strict mode is enabled. It is intended for tests only. */
 export const StrictMode = Context.Reference<boolean>("effect-dgen/StrictMode", { defaultValue: () => false })

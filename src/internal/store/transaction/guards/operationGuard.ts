@@ -5,8 +5,8 @@
  * awaits it.
  */
 import * as Effect from "effect/Effect"
-import type { CallSite } from "../../base/diagnostics/callSite.ts"
-import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import type { CallSite } from "../../../base/diagnostics/callSite.ts"
+import { optionalReference } from "../../../base/runtime/optionalReference.ts"
 
 /**
  * Returns what runs in place of an operation. A guard that allows `effect` must run it in a context without the guard.

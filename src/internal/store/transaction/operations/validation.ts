@@ -2,15 +2,15 @@
  * Validates and encodes the arguments that the application passes to `Transaction` operations. For an invalid argument,
  * each function fails the attempt with an `InvalidArgument` that names the operation, and returns `undefined`.
  */
-import { InvalidArgument } from "../../../BackendError.ts"
-import * as Tuple from "../../../Tuple.ts"
-import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { formatArgument } from "../../base/diagnostics/formatValue.ts"
-import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
-import { findUnknownOption } from "../../base/options/unknownOptions.ts"
-import { isBytes } from "../../base/platform/realms.ts"
-import type { Attempt } from "./attempt/attempt.ts"
-import { UnencodableKey } from "./failures.ts"
+import { InvalidArgument } from "../../../../BackendError.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import { packStampedTuple } from "../../../base/encoding/tuple/writer.ts"
+import { findUnknownOption } from "../../../base/options/unknownOptions.ts"
+import { isBytes } from "../../../base/platform/realms.ts"
+import type { Attempt } from "../attempt/attempt.ts"
+import { UnencodableKey } from "../failures/failures.ts"
 
 const failInvalid = (tx: Attempt, operation: string, problem: string, Reason = InvalidArgument): undefined => {
   tx.fail(new Reason({ message: `${operation}: ${problem}` }))

@@ -17,10 +17,10 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Scheduler from "effect/Scheduler"
 import { CountingScheduler } from "../../../base/scheduling/countingScheduler.ts"
+import type { Attempt } from "../attempt/attempt.ts"
+import { exclusiveSection } from "../attempt/exclusiveSection.ts"
+import { type Transaction, withAttempt } from "../attempt/service.ts"
 import { lookAheadOnMiss } from "../reads/lookAhead.ts"
-import { type Transaction, withAttempt } from "../service.ts"
-import type { Attempt } from "./attempt.ts"
-import { exclusiveSection } from "./exclusiveSection.ts"
 
 /** The operations of an attempt that wait for the running one. */
 const waitingOperations = memoize((_tx: Attempt) => new Set<Effect.Effect<unknown, never, Transaction>>())

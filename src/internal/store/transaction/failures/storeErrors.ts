@@ -6,14 +6,14 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import type { Backend } from "../../../Backend.ts"
-import type { BackendError } from "../../../BackendError.ts"
-import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
-import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
-import { logWarning } from "../../base/telemetry/logging.ts"
-import { monotonicMillis } from "../../base/time/clock.ts"
+import type { Backend } from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
+import { logWarning } from "../../../base/telemetry/logging.ts"
+import { monotonicMillis } from "../../../base/time/clock.ts"
+import { observeWrites } from "../time/storeWaits.ts"
 import { isPermanentFailure, isStoreFailure } from "./failures.ts"
-import { observeWrites } from "./storeWaits.ts"
 
 /** Retries hide a shorter outage from callers, so it is not logged. */
 const FIRST_WARNING_MILLIS = 1_000

@@ -4,8 +4,8 @@
  * early.
  */
 import type * as Clock from "effect/Clock"
-import type { Backend, ClockCheck } from "../../../Backend.ts"
-import { systemClock } from "../../base/platform/effectInternals.ts"
+import type { Backend, ClockCheck } from "../../../../Backend.ts"
+import { systemClock } from "../../../base/platform/effectInternals.ts"
 
 /** A clock that the application has provided is exempt from the check. */
 export const clockCheckOf = (backend: Backend["Service"], clock: Clock.Clock): ClockCheck | undefined =>

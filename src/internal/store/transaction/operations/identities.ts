@@ -6,9 +6,9 @@
  * An `IdentitySource` therefore derives each id from that of its cause (`base/encoding/identity.ts`). In a server's
  * handler, the cause is the message being handled. Otherwise it is the transaction, whose attempts share one id.
  */
-import { type Creation, IdentitySource } from "../../base/encoding/identity.ts"
-import { optionalReference } from "../../base/runtime/optionalReference.ts"
-import type { Attempt } from "./attempt/attempt.ts"
+import { type Creation, IdentitySource } from "../../../base/encoding/identity.ts"
+import { optionalReference } from "../../../base/runtime/optionalReference.ts"
+import type { Attempt } from "../attempt/attempt.ts"
 
 /**
  * Returns the source that a server's handler has set on the attempt, or else one that derives from the transaction's

@@ -12,16 +12,16 @@
  * 4. A value with another count has other keys. Clear the old value before writing one that may differ in length.
  */
 import * as Effect from "effect/Effect"
-import type { KeyValue } from "../../../Backend.ts"
-import * as Tuple from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
-import * as Cursor from "../../base/encoding/cursor.ts"
-import type { Page } from "../../base/encoding/page.ts"
-import { keyAfter, singleKeyRange } from "../../base/encoding/singleKey.ts"
-import * as Ranges from "../../base/encoding/tuple/ranges.ts"
-import type { Attempt, ReadMode } from "./attempt/attempt.ts"
+import type { KeyValue } from "../../../../Backend.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import { keyAfter, singleKeyRange } from "../../../base/encoding/singleKey.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import type { Attempt, ReadMode } from "../attempt/attempt.ts"
+import { readResumably } from "../reads/resumableRead.ts"
 import { nextEntryKey } from "./logCursor.ts"
-import { readResumably } from "./reads/resumableRead.ts"
 
 /** Size in bytes of one chunk. It leaves room for a header within the store's value limit. */
 export const CHUNK_BYTES = 90_000

@@ -5,9 +5,9 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scheduler from "effect/Scheduler"
-import { CountingScheduler } from "../../base/scheduling/countingScheduler.ts"
-import { unwrapScheduler } from "../../base/scheduling/handlerScheduler.ts"
-import type { Attempt } from "./attempt/attempt.ts"
+import { CountingScheduler } from "../../../base/scheduling/countingScheduler.ts"
+import { unwrapScheduler } from "../../../base/scheduling/handlerScheduler.ts"
+import type { Attempt } from "./attempt.ts"
 
 /**
  * The only service that a transaction effect may require. `Tenant.transact` provides it, and a server provides it to
