@@ -11,13 +11,17 @@ import type { Client as ServerClient, InvalidTuid } from "./DgenServer.ts"
 import { resolveTuidUnchecked, withCallOptions, withoutOptions } from "./internal/server/api/arguments.ts"
 import { makeCallMethod } from "./internal/server/api/call.ts"
 import { makeServerKeys, sendCasts } from "./internal/server/core/client/client.ts"
-import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./internal/server/definition/compile.ts"
-import type { CastInput } from "./internal/server/definition/model.ts"
-import type { Address, AddressArgs } from "./internal/server/definition/options.ts"
-import type * as Types from "./internal/server/definition/protocol.ts"
+import {
+  compileDefinition,
+  compileProtocol,
+  resolveNameAndOptions
+} from "./internal/server/definition/declarations/compile.ts"
+import type * as Types from "./internal/server/definition/declarations/protocol.ts"
+import type { StateVersions } from "./internal/server/definition/declarations/versions.ts"
+import type { CastInput } from "./internal/server/definition/model/model.ts"
+import type { Address, AddressArgs } from "./internal/server/definition/options/options.ts"
 import type * as Erased from "./internal/server/definition/types/erased.ts"
 import type { DefinitionOptions } from "./internal/server/definition/types/serviceClass.ts"
-import type { StateVersions } from "./internal/server/definition/versions.ts"
 import { checkTuidSchema } from "./internal/server/storage/tuid.ts"
 import { CurrentTenant, type Tenant } from "./internal/store/tenant/service.ts"
 import type * as Tuple from "./Tuple.ts"

@@ -69,7 +69,7 @@ import {
   type ViewSchemas
 } from "./internal/adapters/proxy/definition/views.ts"
 import { HTTP_MIDDLEWARE_TYPE_ID, RpcHeaders } from "./internal/base/platform/effectInternals.ts"
-import type * as D from "./internal/server/definition/protocol.ts"
+import type * as D from "./internal/server/definition/declarations/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export {

@@ -22,16 +22,24 @@ import type * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import { type ActionEnd, actionEndSchema } from "./internal/jobs/definition/continuation.ts"
 import * as Services from "./internal/server/api/service.ts"
-import type { CheckActionEnds } from "./internal/server/definition/continuations.ts"
-import { From as FromSchema } from "./internal/server/definition/from.ts"
-import * as Indexes from "./internal/server/definition/indexes.ts"
-import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./internal/server/definition/outcome.ts"
-import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
-import type * as DurableTypes from "./internal/server/definition/types/durable.ts"
+import type { CheckActionEnds } from "./internal/server/definition/declarations/continuations.ts"
+import type * as ProtocolTypes from "./internal/server/definition/declarations/protocol.ts"
+import type { StateVersions } from "./internal/server/definition/declarations/versions.ts"
+import * as Versions from "./internal/server/definition/declarations/versions.ts"
+import { From as FromSchema } from "./internal/server/definition/model/from.ts"
+import * as Indexes from "./internal/server/definition/model/indexes.ts"
+import type * as DurableTypes from "./internal/server/definition/outcomes/durable.ts"
+import type {
+  ActionRequest,
+  At,
+  Lock,
+  NoReply,
+  Reply,
+  Stop,
+  Update
+} from "./internal/server/definition/outcomes/outcome.ts"
 import type { DefinitionMistakes, Explain } from "./internal/server/definition/types/explanations.ts"
 import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
-import type { StateVersions } from "./internal/server/definition/versions.ts"
-import * as Versions from "./internal/server/definition/versions.ts"
 import * as OutboxDefinition from "./internal/server/features/outbox/definition.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
@@ -41,6 +49,40 @@ export type { Page } from "./internal/base/encoding/page.ts"
 export type { MissedPolicy } from "./internal/base/recurrence/missed.ts"
 export type { ActionEnd } from "./internal/jobs/definition/continuation.ts"
 export type { DeadLetterReason } from "./internal/queue/deadLetterCause.ts"
+export type {
+  EmitError,
+  EventEntry,
+  EventStreamOptions,
+  ReadEventsError,
+  ReadEventsOptions
+} from "./internal/server/definition/declarations/events.ts"
+export type {
+  ActionContext,
+  Call,
+  CallArgs,
+  CallOptions,
+  Cast,
+  ErrorOf,
+  HandlerContext,
+  Info,
+  LockedContext,
+  PayloadArgs,
+  PayloadOf,
+  PayloadType,
+  PriorityCallOptions,
+  SendOptions,
+  StateType,
+  SuccessOf,
+  TimerArgs,
+  TransactionalCall
+} from "./internal/server/definition/declarations/protocol.ts"
+export type {
+  ActionsOf,
+  DeadLettersOf,
+  Hosted,
+  LockedOf,
+  Requirements
+} from "./internal/server/definition/declarations/requirements.ts"
 export {
   CallTimeout,
   DeadLettered,
@@ -65,23 +107,17 @@ export { IndexNotReady, UniqueViolation } from "./internal/server/definition/err
 export { MessageExpired, MessageRemoved } from "./internal/server/definition/errors/messageErrors.ts"
 export { isRetryable } from "./internal/server/definition/errors/retryable.ts"
 export type { TransactionError } from "./internal/server/definition/errors/transactionError.ts"
-export type {
-  EmitError,
-  EventEntry,
-  EventStreamOptions,
-  ReadEventsError,
-  ReadEventsOptions
-} from "./internal/server/definition/events.ts"
-export type { Index } from "./internal/server/definition/indexes.ts"
-export type { DeadLetterMessage as DeadLetter, MessageKind } from "./internal/server/definition/model.ts"
+export type { Index } from "./internal/server/definition/model/indexes.ts"
+export type { DeadLetterMessage as DeadLetter, MessageKind } from "./internal/server/definition/model/model.ts"
 export type {
   Address,
   HostedAddress,
   HostOptions,
   Options,
   TimerOptions
-} from "./internal/server/definition/options.ts"
-export { halt, terminate } from "./internal/server/definition/outcome.ts"
+} from "./internal/server/definition/options/options.ts"
+export type { Durable, DurableContext, DurableOptions } from "./internal/server/definition/outcomes/durable.ts"
+export { halt, terminate } from "./internal/server/definition/outcomes/outcome.ts"
 export type {
   ActionRequest,
   At,
@@ -93,34 +129,8 @@ export type {
   Stop,
   Terminate,
   Update
-} from "./internal/server/definition/outcome.ts"
-export type {
-  ActionContext,
-  Call,
-  CallArgs,
-  CallOptions,
-  Cast,
-  ErrorOf,
-  HandlerContext,
-  Info,
-  LockedContext,
-  PayloadArgs,
-  PayloadOf,
-  PayloadType,
-  PriorityCallOptions,
-  SendOptions,
-  StateType,
-  SuccessOf,
-  TimerArgs,
-  TransactionalCall
-} from "./internal/server/definition/protocol.ts"
-export type {
-  ActionsOf,
-  DeadLettersOf,
-  Hosted,
-  LockedOf,
-  Requirements
-} from "./internal/server/definition/requirements.ts"
+} from "./internal/server/definition/outcomes/outcome.ts"
+export type { StateKeys } from "./internal/server/definition/outcomes/stateKeys.ts"
 export type {
   Behaviour,
   CallError,
@@ -156,16 +166,14 @@ export type {
   Success,
   Tuid
 } from "./internal/server/definition/types/derivedTypes.ts"
-export type { Durable, DurableContext, DurableOptions } from "./internal/server/definition/types/durable.ts"
 export type { ProjectedDeletion, ProjectedEvent } from "./internal/server/definition/types/projections.ts"
 export type { PurgeOptions } from "./internal/server/definition/types/purge.ts"
 export type { FindOptions, Found, IndexEntry, Listed, ListOptions } from "./internal/server/definition/types/queries.ts"
 export type { ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
-export type { StateKeys } from "./internal/server/definition/types/stateKeys.ts"
 export type { CallTxError, HostedMessages } from "./internal/server/definition/types/transactional.ts"
 export { STATE_LIMIT_BYTES } from "./internal/server/storage/stateSize.ts"
 
-export type { StateVersions } from "./internal/server/definition/versions.ts"
+export type { StateVersions } from "./internal/server/definition/declarations/versions.ts"
 export { call, cast, info } from "./Protocol.ts"
 
 /**

@@ -10,8 +10,8 @@
  */
 import type * as Schema from "effect/Schema"
 import { throwIfUnknownOption } from "./internal/base/options/unknownOptions.ts"
-import * as Compile from "./internal/server/definition/compile.ts"
-import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
+import * as Compile from "./internal/server/definition/declarations/compile.ts"
+import type * as ProtocolTypes from "./internal/server/definition/declarations/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export type {
@@ -24,7 +24,7 @@ export type {
   Protocol,
   PureSchema,
   TransactionalCall
-} from "./internal/server/definition/protocol.ts"
+} from "./internal/server/definition/declarations/protocol.ts"
 
 /**
  * Defines a call: a message whose caller waits for a reply.

@@ -1,8 +1,8 @@
 import type { Effect, Scope } from "effect"
 import type { DgenServer, Tenant } from "effect-dgen"
 import { startServer } from "../../src/internal/server/api/service.ts"
-import { DefinitionKey } from "../../src/internal/server/definition/model.ts"
-import type { HasServerTypes } from "../../src/internal/server/definition/protocol.ts"
+import type { HasServerTypes } from "../../src/internal/server/definition/declarations/protocol.ts"
+import { DefinitionKey } from "../../src/internal/server/definition/model/model.ts"
 
 /**
  * Like `start`, for a definition that may be hosted. It lets a test write a server's state, or choose the process that

@@ -11,7 +11,7 @@ import {
   type Tuple
 } from "effect-dgen"
 import { describe, expect, test } from "tstyche"
-import type { TuidPrefix } from "../../src/internal/server/definition/options.ts"
+import type { TuidPrefix } from "../../src/internal/server/definition/options/options.ts"
 
 const Customer = Schema.String.pipe(Schema.brand("Customer"))
 const OrderId = Schema.Tuple([Customer, Schema.DateTimeUtcFromMillis])

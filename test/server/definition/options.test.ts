@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Layer, Schedule, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
-import { CONSUME_K_LIMIT } from "../../../src/internal/server/definition/optionRules.ts"
+import { CONSUME_K_LIMIT } from "../../../src/internal/server/definition/options/optionRules.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../../src/internal/store/table/limits.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import * as DgenServer from "../hostable.ts"

@@ -13,7 +13,7 @@ import {
   type Tuple
 } from "effect-dgen"
 import { RpcTest } from "effect/rpc"
-import type { TuidPrefix } from "../../../src/internal/server/definition/options.ts"
+import type { TuidPrefix } from "../../../src/internal/server/definition/options/options.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { captureLogs, fastRestart, inTenant, makeTests, otherTenantLayer, until } from "../support.ts"

@@ -7,7 +7,7 @@ import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workfl
 import { ElementSchema } from "../../../src/internal/base/encoding/tuple/schema.ts"
 import { CancelCounts, CancelledJobs } from "../../../src/internal/jobs/storage/cancelHints.ts"
 import { FailingJobs } from "../../../src/internal/jobs/storage/failingJobs.ts"
-import { makeIndexVersion } from "../../../src/internal/server/definition/indexes.ts"
+import { makeIndexVersion } from "../../../src/internal/server/definition/model/indexes.ts"
 import { ChangedFunctions } from "../../../src/internal/server/features/indexes/changedFunctions.ts"
 import { countDroppedCast } from "../../../src/internal/server/storage/idempotency/droppedCasts.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"

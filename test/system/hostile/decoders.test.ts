@@ -7,7 +7,7 @@ import { packValue, unpackValue } from "../../../src/internal/base/encoding/code
 import { packStampedTuple } from "../../../src/internal/base/encoding/tuple/writer.ts"
 import * as Envelopes from "../../../src/internal/queue/envelope.ts"
 import * as Replies from "../../../src/internal/server/core/replies/replyCodec.ts"
-import type { Definition, Message } from "../../../src/internal/server/definition/model.ts"
+import type { Definition, Message } from "../../../src/internal/server/definition/model/model.ts"
 import { Agendas, EMPTY } from "../../../src/internal/server/storage/agenda/row.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import * as Chunks from "../../../src/internal/store/transaction/operations/chunks.ts"

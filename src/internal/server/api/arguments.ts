@@ -13,11 +13,11 @@ import { isResolved } from "../../base/runtime/eager.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../store/table/limits.ts"
 import { OperationGuard } from "../../store/transaction/guards/operationGuard.ts"
 import { checkSendOptions, SEND_OPTION_PLACES, SEND_OPTIONS } from "../core/client/sendOptions.ts"
+import type { CallOptions } from "../definition/declarations/protocol.ts"
 import type { InvalidOption } from "../definition/errors/errors.ts"
-import type * as Model from "../definition/model.ts"
-import type { Address } from "../definition/options.ts"
-import { invalidOption, rejectUnknownOptions } from "../definition/parse.ts"
-import type { CallOptions } from "../definition/protocol.ts"
+import type * as Model from "../definition/model/model.ts"
+import type { Address } from "../definition/options/options.ts"
+import { invalidOption, rejectUnknownOptions } from "../definition/options/parse.ts"
 
 /**
  * Returns the tuid of an address, without validating or encoding it. A malformed address must not select the default server, so this function

@@ -6,7 +6,7 @@ import type { Page } from "../../base/encoding/page.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { ServerList } from "../../queue/readyIndex.ts"
 import { withAttempt } from "../../store/transaction/attempt/service.ts"
-import type { Definition } from "../definition/model.ts"
+import type { Definition } from "../definition/model/model.ts"
 
 /** The validated options of `list`. */
 export interface ListQuery {

@@ -14,7 +14,7 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { ConsumerState } from "../core/consumer/consumerState.ts"
 import { Supervisor } from "../core/consumer/supervisor.ts"
 import type { ServerInstance } from "../core/instance/instance.ts"
-import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
+import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model/model.ts"
 
 export interface HostConfig {
   readonly tenant: TenantRuntime

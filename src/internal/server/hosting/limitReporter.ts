@@ -5,7 +5,7 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import { getServerMetrics, record } from "../definition/metrics.ts"
+import { getServerMetrics, record } from "../definition/telemetry/metrics.ts"
 
 /**
  * Minimum time between two warnings about the same limit. A saturated host reaches its limit with every message. Leaving the repeats

@@ -51,7 +51,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { withAttempt } from "../../store/transaction/attempt/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { type WatchLoop, withWatchLoop } from "../../store/watches/watchLoop.ts"
-import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/optionRules.ts"
+import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/options/optionRules.ts"
 
 /** Maximum number of rows to read. This also limits the number of processes that can host one tenant. */
 const MAX_ROWS = 10_000

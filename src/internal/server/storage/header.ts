@@ -17,7 +17,7 @@ import { unpackZeroCopy } from "../../base/encoding/codec.ts"
 import { MsgpackWriter } from "../../base/encoding/msgpack.ts"
 import { isBytes } from "../../base/platform/realms.ts"
 import { isCount, isTime } from "../../store/table/limits.ts"
-import type { MessageKind } from "../definition/model.ts"
+import type { MessageKind } from "../definition/model/model.ts"
 import type { PackedState } from "../state/packedState.ts"
 
 const VERSION_BYTES = 22

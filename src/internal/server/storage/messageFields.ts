@@ -11,7 +11,7 @@ import { FieldSet } from "../../store/fields/fieldSet.ts"
 import { FIELDS_TABLE, type Receiver } from "../../store/fields/newFields.ts"
 import { releasesTable } from "../../store/fields/renamedFields.ts"
 import * as Table from "../../store/table/table.ts"
-import type { Definition } from "../definition/model.ts"
+import type { Definition } from "../definition/model/model.ts"
 import { Manifests } from "./manifest.ts"
 
 export const MessageFields = Table.make(DefinitionSpace, "fields", FIELDS_TABLE)

@@ -9,7 +9,7 @@ import * as Tuple from "../../../Tuple.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { withAttempt } from "../../store/transaction/attempt/service.ts"
 import { identitiesOf } from "../../store/transaction/operations/identities.ts"
-import type { Definition } from "../definition/model.ts"
+import type { Definition } from "../definition/model/model.ts"
 import { ServerKeys } from "./layout.ts"
 import type { Recipient } from "./target.ts"
 

@@ -8,7 +8,7 @@ import { FieldSet } from "../../store/fields/fieldSet.ts"
 import { noteRelease, readReleases, releasesTable } from "../../store/fields/renamedFields.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import type { Definition } from "../definition/model.ts"
+import type { Definition } from "../definition/model/model.ts"
 
 export const StateReleases = Table.make(DefinitionSpace, "stateReleases", releasesTable("the state"))
 

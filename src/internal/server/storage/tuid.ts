@@ -16,7 +16,7 @@ import { catchProblems, type CodecProblem } from "../../base/encoding/codec.ts"
 import { declarationId, isEffectId, UINT8_ARRAY_SCHEMA_ID } from "../../base/platform/effectInternals.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
 import { InvalidTuid } from "../definition/errors/errors.ts"
-import type { AnyCodec, Definition } from "../definition/model.ts"
+import type { AnyCodec, Definition } from "../definition/model/model.ts"
 
 type Addressing = Pick<Definition, "name" | "hosted" | "tuid">
 

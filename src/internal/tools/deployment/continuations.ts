@@ -3,8 +3,8 @@
  * will send at its end, so the new code of the receiving server must still have that message and accept its payload.
  */
 import type { ContinuationTarget } from "../../jobs/definition/continuation.ts"
-import { validateContinuationTag, validateEncodedPayload } from "../../server/definition/continuations.ts"
-import { RegisteredBehaviours } from "../../server/definition/registries.ts"
+import { validateContinuationTag, validateEncodedPayload } from "../../server/definition/declarations/continuations.ts"
+import { RegisteredBehaviours } from "../../server/definition/model/registries.ts"
 import { type Check, missingCode } from "./check.ts"
 import { describeIgnored, toIgnoredProblems } from "./ignoredFields.ts"
 import type { Problem } from "./report.ts"

@@ -24,7 +24,7 @@ import { RegisteredSchedules, RegisteredWorkers } from "../../jobs/definition/re
 import * as Listing from "../../jobs/operations/list.ts"
 import { JobRows, readData, sizeOf, type StoredJobRow } from "../../jobs/storage/row.ts"
 import { Schedules } from "../../jobs/storage/scheduleRow.ts"
-import { RegisteredOutboxes } from "../../server/definition/registries.ts"
+import { RegisteredOutboxes } from "../../server/definition/model/registries.ts"
 import { getActionJobModel } from "../../server/features/outbox/jobs.ts"
 import { Outboxes, WaitingActions } from "../../server/features/outbox/layout.ts"
 import { actionJobType, parseActionJobType } from "../../server/features/outbox/storage.ts"

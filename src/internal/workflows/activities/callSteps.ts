@@ -13,7 +13,7 @@ import { deliver, fromLibrary, type ReplyAddress } from "../../executions/replie
 import { toWorkflowCallId } from "../../queue/workflowCalls.ts"
 import { enqueueWorkflowCall } from "../../server/core/client/enqueue.ts"
 import { checkMessage } from "../../server/core/client/outgoingMessage.ts"
-import type { Definition } from "../../server/definition/model.ts"
+import type { Definition } from "../../server/definition/model/model.ts"
 import * as OpenCalls from "../../server/storage/openCalls.ts"
 import { withServer } from "../../server/storage/serverAccess.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"

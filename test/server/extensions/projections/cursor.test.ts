@@ -1,7 +1,7 @@
 /** Tests the results of a batch that are stored late, as a SQL projection does after it has lost the answer to a commit. */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
-import { DefinitionKey } from "../../../../src/internal/server/definition/model.ts"
+import { DefinitionKey } from "../../../../src/internal/server/definition/model/model.ts"
 import {
   type Batch,
   ProjectionCursor,

@@ -1,7 +1,7 @@
 /** A definition with indexes, in several application versions, and helpers for the index suites. */
 import { Effect, Exit, Layer, Schema, Scope, Stream } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant, Transaction, type Tuple } from "effect-dgen"
-import type { IndexOptions } from "../../../../src/internal/server/definition/indexes.ts"
+import type { IndexOptions } from "../../../../src/internal/server/definition/model/indexes.ts"
 import type { FindOptions } from "../../../../src/internal/server/definition/types/queries.ts"
 import { commitWith } from "../../../support/commits.ts"
 import { inTenant, otherTenantLayer, until } from "../../support.ts"

@@ -2,7 +2,7 @@
 import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { Leases } from "../../../../src/internal/jobs/storage/leaseRecords.ts"
-import type { DurableWorkerOptions } from "../../../../src/internal/server/definition/types/durable.ts"
+import type { DurableWorkerOptions } from "../../../../src/internal/server/definition/outcomes/durable.ts"
 import { actionJobType } from "../../../../src/internal/server/features/outbox/storage.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../../support.ts"

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Metric, Schema } from "effect"
 import { Admin, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
-import { getServerMetrics } from "../../../../src/internal/server/definition/metrics.ts"
+import { getServerMetrics } from "../../../../src/internal/server/definition/telemetry/metrics.ts"
 import { Agendas } from "../../../../src/internal/server/storage/agenda/row.ts"
 import { DroppedCasts } from "../../../../src/internal/server/storage/idempotency/droppedCasts.ts"
 import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"

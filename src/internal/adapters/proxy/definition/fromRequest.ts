@@ -12,7 +12,7 @@ import * as Struct from "effect/Struct"
 import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
 import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
 import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
-import type { PayloadOf } from "../../../server/definition/protocol.ts"
+import type { PayloadOf } from "../../../server/definition/declarations/protocol.ts"
 
 /**
  * The request that is passed to the options `idempotencyKey` and `fromRequest`.

@@ -21,8 +21,7 @@ import {
 } from "../../../base/options/options.ts"
 import { throwIfUnknownOption } from "../../../base/options/unknownOptions.ts"
 import { isError } from "../../../base/platform/realms.ts"
-import { isProtocol } from "../../../server/definition/compile.ts"
-import { parseOrThrow } from "../../../server/definition/parse.ts"
+import { isProtocol } from "../../../server/definition/declarations/compile.ts"
 import {
   type Call,
   type Messages,
@@ -30,7 +29,8 @@ import {
   type Protocol,
   ProtocolTypeId,
   type PureSchema
-} from "../../../server/definition/protocol.ts"
+} from "../../../server/definition/declarations/protocol.ts"
+import { parseOrThrow } from "../../../server/definition/options/parse.ts"
 import { type Request, splitPayload, validateSources } from "./fromRequest.ts"
 
 /** The limits of a group. All exposures of a group have the same object. */

@@ -7,7 +7,7 @@ import { findUnknownOption, type OptionPlaces } from "../../../base/options/unkn
 import { isIdempotencyKey, MAX_IDEMPOTENCY_KEY_BYTES } from "../../../queue/envelope.ts"
 import { isTime } from "../../../store/table/limits.ts"
 import { InvalidOption } from "../../definition/errors/errors.ts"
-import type { SendTerms } from "../../definition/model.ts"
+import type { SendTerms } from "../../definition/model/model.ts"
 
 export const SEND_OPTIONS = ["idempotencyKey", "timeToLive"] as const
 

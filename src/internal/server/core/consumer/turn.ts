@@ -29,7 +29,7 @@ import {
 import { ImpureTransaction, StrictMode } from "../../../store/transaction/guards/strictMode.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { HandlerTimeout } from "../../definition/errors/errors.ts"
-import { record, recordRetry } from "../../definition/metrics.ts"
+import { record, recordRetry } from "../../definition/telemetry/metrics.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { runActions } from "../actions/actions.ts"
 import { rememberCrash } from "../client/recentCrashes.ts"

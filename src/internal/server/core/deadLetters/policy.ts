@@ -11,7 +11,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/safeInspection.ts"
 import { isCausedByTransaction, isStoreFailure } from "../../../store/transaction/failures/failures.ts"
 import { ImpureTransaction } from "../../../store/transaction/guards/strictMode.ts"
-import type { Options } from "../../definition/model.ts"
+import type { Options } from "../../definition/model/model.ts"
 import { type Blockage, findBlockage, hasRejectedData } from "../handlers/backpressure.ts"
 import { isImpure } from "./impureMessages.ts"
 

@@ -27,7 +27,7 @@ import {
 import { UndecodableEvent } from "../../definition/errors/eventErrors.ts"
 import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../../definition/errors/indexErrors.ts"
 import { isTransactionError } from "../../definition/errors/transactionError.ts"
-import type { Message } from "../../definition/model.ts"
+import type { Message } from "../../definition/model/model.ts"
 import { InvalidReply, ReplyTooLarge } from "../replies/replyCodec.ts"
 
 /** The errors for the unreadable states of servers that were called with `callTx`, or read with `stateTx`. */

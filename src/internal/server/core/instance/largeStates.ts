@@ -5,7 +5,7 @@
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { type MetricSource, record } from "../../definition/metrics.ts"
+import { type MetricSource, record } from "../../definition/telemetry/metrics.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { STATE_LIMIT_BYTES } from "../../storage/stateSize.ts"
 

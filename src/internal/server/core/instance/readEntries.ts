@@ -6,7 +6,7 @@
  */
 import { type CacheBudget, CacheEntry } from "../../../base/memory/cacheBudget.ts"
 import { valueBytes } from "../../../base/memory/valueSize.ts"
-import type { Definition } from "../../definition/model.ts"
+import type { Definition } from "../../definition/model/model.ts"
 import type { ServerHeader } from "../../storage/header.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import type { Recipient } from "../../storage/target.ts"

@@ -5,7 +5,7 @@
  */
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { needsWarmUp } from "../../../store/transaction/reads/warmUp.ts"
-import type { Definition } from "../../definition/model.ts"
+import type { Definition } from "../../definition/model/model.ts"
 import { getEventLogKeys } from "../../features/events/layout.ts"
 import { Catalogs } from "../../features/indexes/storage.ts"
 import { readsOfEagerStart } from "../../features/outbox/eagerStart.ts"

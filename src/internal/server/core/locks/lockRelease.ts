@@ -31,7 +31,7 @@ import { exceedsStoreLimits, isStoreFailure } from "../../../store/transaction/f
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
 import { UniqueViolation } from "../../definition/errors/indexErrors.ts"
-import type { LockedOutcome, Message } from "../../definition/model.ts"
+import type { LockedOutcome, Message } from "../../definition/model/model.ts"
 import type { StateCopy } from "../../state/stateCopy.ts"
 import { holdsLock } from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"

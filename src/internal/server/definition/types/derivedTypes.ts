@@ -1,6 +1,6 @@
 /** The types that an application derives from a definition's class, to annotate its own functions. */
 import type * as Effect from "effect/Effect"
-import type * as ProtocolTypes from "../protocol.ts"
+import type * as ProtocolTypes from "../declarations/protocol.ts"
 
 /**
  * Any server definition. Use it as the constraint of a type or function that takes a definition's class.

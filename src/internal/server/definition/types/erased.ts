@@ -8,10 +8,10 @@
  */
 import type * as Context from "effect/Context"
 import type * as Schema from "effect/Schema"
-import type { CallMethod } from "../model.ts"
-import type { Call, Cast, Info } from "../protocol.ts"
+import type { Call, Cast, Info } from "../declarations/protocol.ts"
+import type { CallMethod } from "../model/model.ts"
+import type { Durable } from "../outcomes/durable.ts"
 import type * as Api from "./api.ts"
-import type { Durable } from "./durable.ts"
 import type { ServiceClass } from "./serviceClass.ts"
 
 export type Messages = {

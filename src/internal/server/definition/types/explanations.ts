@@ -13,12 +13,12 @@ import type * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
+import type { ErrorOf, FinalOutcomeOf, SuccessOf } from "../declarations/protocol.ts"
+import type { Hosted } from "../declarations/requirements.ts"
 import type { TransactionError } from "../errors/transactionError.ts"
-import type { At, Terminate, Update } from "../outcome.ts"
-import type { ErrorOf, FinalOutcomeOf, SuccessOf } from "../protocol.ts"
-import type { Hosted } from "../requirements.ts"
-import type { AnyDurable } from "./durable.ts"
-import type { UnknownProperties, UnlessGeneric } from "./stateKeys.ts"
+import type { AnyDurable } from "../outcomes/durable.ts"
+import type { At, Terminate, Update } from "../outcomes/outcome.ts"
+import type { UnknownProperties, UnlessGeneric } from "../outcomes/stateKeys.ts"
 
 /** Evaluates to `Expected`. The first branch exists so that the compiler also infers `T`, the argument's own type. */
 export type Inferring<T, Expected> = [T] extends [never] ? T | Expected : Expected
@@ -90,7 +90,7 @@ type UnknownProperty<Actual, State> = `returns a state with the unknown property
 type StateMistake<Actual, State> = `returns a state ${Mismatch<Actual, State>}: make it match the state schema`
 
 /**
- * Extracts the explanation for a forbidden outcome. Types such as `ReplyNotAllowed` (`outcome.ts`) carry it as the name
+ * Extracts the explanation for a forbidden outcome. Types such as `ReplyNotAllowed` (`outcomes/outcome.ts`) carry it as the name
  * of a property, the only name that contains a space.
  */
 type Hint<Allowed, Tag> = Allowed extends { readonly _tag: infer Tags }

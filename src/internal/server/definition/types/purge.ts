@@ -4,7 +4,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import type { InvalidOption } from "../errors/errors.ts"
-import type { TuidPrefix } from "../options.ts"
+import type { TuidPrefix } from "../options/options.ts"
 
 /**
  * Selects the servers to purge.

@@ -9,7 +9,7 @@ import type * as Tuple from "../../../../Tuple.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import type { InvalidOption } from "../errors/errors.ts"
 import type { IndexNotReady } from "../errors/indexErrors.ts"
-import type { TuidPrefix } from "../options.ts"
+import type { TuidPrefix } from "../options/options.ts"
 
 interface PageOptions<States extends boolean> {
   /** The page size, from 1 to 1,000. Default: 100. */

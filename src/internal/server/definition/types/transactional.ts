@@ -6,12 +6,12 @@
 import type * as Effect from "effect/Effect"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
+import type { ErrorOf, PayloadOf, SuccessOf, TimerArgs, TransactionalTag } from "../declarations/protocol.ts"
 import type * as Errors from "../errors/errors.ts"
 import type { IndexNotReady, UniqueViolation } from "../errors/indexErrors.ts"
-import type { HostedAddress } from "../options.ts"
-import type { OnlyDurableActions } from "../outcome.ts"
-import type { ErrorOf, PayloadOf, SuccessOf, TimerArgs, TransactionalTag } from "../protocol.ts"
-import type { DurableTag } from "./durable.ts"
+import type { HostedAddress } from "../options/options.ts"
+import type { DurableTag } from "../outcomes/durable.ts"
+import type { OnlyDurableActions } from "../outcomes/outcome.ts"
 
 /**
  * The errors of `callTx`, in addition to the call's declared error. A failed call writes nothing.

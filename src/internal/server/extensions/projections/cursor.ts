@@ -20,7 +20,7 @@ import * as Tuple from "../../../../Tuple.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt, ReadMode } from "../../../store/transaction/attempt/attempt.ts"
-import type { Definition } from "../../definition/model.ts"
+import type { Definition } from "../../definition/model/model.ts"
 import { positionOfId } from "../../features/events/entry.ts"
 import { EventOrder, positionOf } from "../../features/events/layout.ts"
 import {

@@ -14,7 +14,7 @@ import { singleKeyRange } from "../../../base/encoding/singleKey.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { InvalidTuid } from "../../definition/errors/errors.ts"
-import type { Definition } from "../../definition/model.ts"
+import type { Definition } from "../../definition/model/model.ts"
 import type { ProjectedDeletion, ProjectedEvent } from "../../definition/types/projections.ts"
 import {
   decodeEvent,

@@ -27,10 +27,10 @@ import { hashString } from "../../../base/encoding/hashString.ts"
 import { hash } from "../../../queue/readyIndex.ts"
 import * as Key from "../../../store/table/key.ts"
 import { isTime } from "../../../store/table/limits.ts"
+import type { EventEntry } from "../../definition/declarations/events.ts"
+import { migrate } from "../../definition/declarations/versions.ts"
 import { UndecodableEvent } from "../../definition/errors/eventErrors.ts"
-import type { EventEntry } from "../../definition/events.ts"
-import type { EventLogDefinition } from "../../definition/model.ts"
-import { migrate } from "../../definition/versions.ts"
+import type { EventLogDefinition } from "../../definition/model/model.ts"
 import { formatTuid } from "../../storage/layout.ts"
 import {
   type DefinitionEventKeys,

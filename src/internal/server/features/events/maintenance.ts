@@ -31,7 +31,7 @@ import { makeRunBatch, type RunBatch, startSweeper } from "../../../store/tenant
 import type { Attempt, Keyspace } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { WatchLoop } from "../../../store/watches/watchLoop.ts"
-import type { Definition } from "../../definition/model.ts"
+import type { Definition } from "../../definition/model/model.ts"
 import { type DefinitionEventKeys, Floors, getEventKeys } from "./layout.ts"
 import { getEventMetrics } from "./metrics.ts"
 import { serverRemovals } from "./nextRemovals.ts"

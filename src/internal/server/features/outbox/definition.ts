@@ -6,11 +6,11 @@ import * as Schema from "effect/Schema"
 import * as Options from "../../../base/options/options.ts"
 import { type OptionPlaces, throwIfUnknownOption } from "../../../base/options/unknownOptions.ts"
 import * as Jobs from "../../../jobs/definition/model.ts"
-import { schemaRule, toPayloadSchema } from "../../definition/compile.ts"
-import { DURABLE_RULES } from "../../definition/optionRules.ts"
-import { parseOrThrow } from "../../definition/parse.ts"
-import type { PayloadInput, PureSchema } from "../../definition/protocol.ts"
-import { type AnyDurable, type DurableOptions, DurableTypeId } from "../../definition/types/durable.ts"
+import { schemaRule, toPayloadSchema } from "../../definition/declarations/compile.ts"
+import type { PayloadInput, PureSchema } from "../../definition/declarations/protocol.ts"
+import { DURABLE_RULES } from "../../definition/options/optionRules.ts"
+import { parseOrThrow } from "../../definition/options/parse.ts"
+import { type AnyDurable, type DurableOptions, DurableTypeId } from "../../definition/outcomes/durable.ts"
 
 const RULES = {
   ...Jobs.ATTEMPT_RULES,

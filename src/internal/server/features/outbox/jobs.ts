@@ -14,7 +14,7 @@ import { type Codec, getCodec } from "../../../base/encoding/codec.ts"
 import { getMask } from "../../../base/redaction/deriveMask.ts"
 import { ANY, tuple } from "../../../base/redaction/mask.ts"
 import * as Jobs from "../../../jobs/definition/model.ts"
-import type { Action, Definition } from "../../definition/model.ts"
+import type { Action, Definition } from "../../definition/model/model.ts"
 import { formatTuid } from "../../storage/layout.ts"
 import { decodeTuid } from "../../storage/tuid.ts"
 import {

@@ -1,7 +1,7 @@
 /** Reports an index whose function has changed without a new version (`server/features/indexes/changedFunctions.ts`). */
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import { makeIndexVersion } from "../../../server/definition/indexes.ts"
+import { makeIndexVersion } from "../../../server/definition/model/indexes.ts"
 import { ChangedFunctions } from "../../../server/features/indexes/changedFunctions.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { toTuidRow } from "../display/tupleSyntax.ts"

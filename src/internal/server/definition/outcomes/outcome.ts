@@ -3,9 +3,9 @@
  * definition's actions. The `Keys` type parameter prevents it from returning a state with an unknown property.
  */
 import type * as Effect from "effect/Effect"
-import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
-import type { HasStateKeys, StateKeys } from "./types/stateKeys.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type { HasStateKeys, StateKeys } from "./stateKeys.ts"
 
 /**
  * A request to run an action of the definition named `Server`.

@@ -1,19 +1,19 @@
 /**
- * The runtime model of a server definition: names, kinds and codecs, with the user's types erased. `compile.ts` builds
+ * The runtime model of a server definition: names, kinds and codecs, with the user's types erased. `declarations/compile.ts` builds
  * it from the user's definition, and the rest of the runtime uses only this model.
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import type * as Schema from "effect/Schema"
-import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
-import type { Parsed } from "../../base/options/options.ts"
-import type { DeadLetterReason } from "../../queue/deadLetterCause.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type { Parsed } from "../../../base/options/options.ts"
+import type { DeadLetterReason } from "../../../queue/deadLetterCause.ts"
+import type { HOST_RULES, START_RULES } from "../options/optionRules.ts"
+import type { DurableContext, DurableDefinition } from "../outcomes/durable.ts"
+import type { ActionRequest, Lock, NoReply, Reply, Stop, Update } from "../outcomes/outcome.ts"
 import type { CompiledIndex } from "./indexes.ts"
-import type { HOST_RULES, START_RULES } from "./optionRules.ts"
-import type { ActionRequest, Lock, NoReply, Reply, Stop, Update } from "./outcome.ts"
-import type { DurableContext, DurableDefinition } from "./types/durable.ts"
 
 /** A codec that requires no services. */
 export type AnyCodec = Schema.Codec<any, any, never, never>

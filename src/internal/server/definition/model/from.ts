@@ -1,6 +1,6 @@
 /** The schema of `From`, which lets a state store a caller for a deferred reply. */
 import * as Schema from "effect/Schema"
-import { TupleSchema } from "../../base/encoding/tuple/schema.ts"
+import { TupleSchema } from "../../../base/encoding/tuple/schema.ts"
 import type * as Model from "./model.ts"
 
 /** The schema of a caller. It is always stored as one value, wherever it appears in a state. */

@@ -1,6 +1,6 @@
 /** The rules and the defaults of the options that `options.ts` documents. A missing limit or timeout is `Infinity`. */
 import * as Duration from "effect/Duration"
-import * as Rules from "../../base/options/options.ts"
+import * as Rules from "../../../base/options/options.ts"
 
 /** Maximum `consumeK`. A larger batch would not fit in a transaction's five-second limit. */
 export const CONSUME_K_LIMIT = 1_000

@@ -4,15 +4,16 @@
  */
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { formatArgument } from "../../base/diagnostics/formatValue.ts"
-import { FROM_WORKFLOW } from "../../base/encoding/workflowTag.ts"
-import * as Options from "../../base/options/options.ts"
-import { throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import { FROM_WORKFLOW } from "../../../base/encoding/workflowTag.ts"
+import * as Options from "../../../base/options/options.ts"
+import { throwIfUnknownOption } from "../../../base/options/unknownOptions.ts"
+import { compileIndexes } from "../model/indexes.ts"
+import type * as Model from "../model/model.ts"
+import { DEFAULT_IDEMPOTENCY_RETENTION_MILLIS, RUN_OPTION_PLACES } from "../options/optionRules.ts"
+import { parseOrThrow } from "../options/parse.ts"
+import { type Durable, getDurableOptions } from "../outcomes/durable.ts"
 import { compileEvents } from "./events.ts"
-import { compileIndexes } from "./indexes.ts"
-import type * as Model from "./model.ts"
-import { DEFAULT_IDEMPOTENCY_RETENTION_MILLIS, RUN_OPTION_PLACES } from "./optionRules.ts"
-import { parseOrThrow } from "./parse.ts"
 import {
   type Actions,
   type AnyMessage,
@@ -23,7 +24,6 @@ import {
   ProtocolTypeId,
   type PureSchema
 } from "./protocol.ts"
-import { type Durable, getDurableOptions } from "./types/durable.ts"
 import { splitVersions, type StateVersions } from "./versions.ts"
 
 const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)

@@ -3,7 +3,7 @@
  * definition list themselves in these registries instead, so that the check can compare their code with the stored
  * data.
  */
-import { Registry } from "../../base/runtime/dryRun.ts"
+import { Registry } from "../../../base/runtime/dryRun.ts"
 import type { Behaviour, Definition } from "./model.ts"
 
 export interface RegisteredBehaviour {

@@ -4,9 +4,9 @@
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import type * as Schedule from "effect/Schedule"
-import type * as Tuple from "../../../Tuple.ts"
-import type { CronExpressionOptions } from "../../base/recurrence/cronExpression.ts"
-import type { MissedPolicy } from "../../base/recurrence/missed.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type { CronExpressionOptions } from "../../../base/recurrence/cronExpression.ts"
+import type { MissedPolicy } from "../../../base/recurrence/missed.ts"
 
 /**
  * Options for running a server in this process.

@@ -6,10 +6,11 @@ import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import type * as Schema from "effect/Schema"
-import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
-import type { TransactionError } from "./errors/transactionError.ts"
-import type * as Model from "./model.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type { TransactionError } from "../errors/transactionError.ts"
+import type * as Model from "../model/model.ts"
+import type { AnyDurable, Durable, DurableContext } from "../outcomes/durable.ts"
 import type {
   ActionRequest,
   At,
@@ -28,8 +29,7 @@ import type {
   TerminateNotAllowed,
   Update,
   UpdateNotAllowed
-} from "./outcome.ts"
-import type { AnyDurable, Durable, DurableContext } from "./types/durable.ts"
+} from "../outcomes/outcome.ts"
 import type { StateVersions } from "./versions.ts"
 
 /**

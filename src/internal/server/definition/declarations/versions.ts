@@ -7,14 +7,14 @@
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { formatArgument } from "../../base/diagnostics/formatValue.ts"
-import { atField } from "../../base/diagnostics/location.ts"
-import { requirePlain } from "../../base/diagnostics/unresolved.ts"
-import { getCodec } from "../../base/encoding/codec.ts"
-import { hasSecret } from "../../base/redaction/deriveMask.ts"
-import { describeHiddenError } from "../../base/redaction/quotedSecrets.ts"
-import type { Versioned } from "./model.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import { atField } from "../../../base/diagnostics/location.ts"
+import { requirePlain } from "../../../base/diagnostics/unresolved.ts"
+import { getCodec } from "../../../base/encoding/codec.ts"
+import { hasSecret } from "../../../base/redaction/deriveMask.ts"
+import { describeHiddenError } from "../../../base/redaction/quotedSecrets.ts"
+import type { Versioned } from "../model/model.ts"
 
 /** A schema that requires no services. */
 type PureSchema = Schema.Codec<any, any, never, never>

@@ -1,9 +1,9 @@
 /** Validation of options, with errors that name the definition. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Options from "../../base/options/options.ts"
-import { findUnknownOption, type OptionPlaces } from "../../base/options/unknownOptions.ts"
-import { InvalidOption } from "./errors/errors.ts"
+import * as Options from "../../../base/options/options.ts"
+import { findUnknownOption, type OptionPlaces } from "../../../base/options/unknownOptions.ts"
+import { InvalidOption } from "../errors/errors.ts"
 
 export const invalidOption = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ server, option, problem }))

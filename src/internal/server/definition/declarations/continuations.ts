@@ -4,15 +4,15 @@
  * would otherwise show only when the work has ended, as a message that cannot be decoded.
  */
 import * as Result from "effect/Result"
-import type { Continuation } from "../../../Jobs.ts"
-import { formatValue } from "../../base/diagnostics/formatValue.ts"
-import { atField } from "../../base/diagnostics/location.ts"
-import { getCodec } from "../../base/encoding/codec.ts"
-import { type ActionEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
-import type { Action, Message } from "./model.ts"
-import type { AddressArgs } from "./options.ts"
+import type { Continuation } from "../../../../Jobs.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { atField } from "../../../base/diagnostics/location.ts"
+import { getCodec } from "../../../base/encoding/codec.ts"
+import { type ActionEnd, MAX_TAG_BYTES } from "../../../jobs/definition/continuation.ts"
+import type { Action, Message } from "../model/model.ts"
+import type { AddressArgs } from "../options/options.ts"
+import type { Durable } from "../outcomes/durable.ts"
 import type { CastTag, PayloadOf, PayloadType } from "./protocol.ts"
-import type { Durable } from "./types/durable.ts"
 
 /** The tags of the casts whose payload accepts `Payload`. */
 type ReceivingTag<M, Payload> = {

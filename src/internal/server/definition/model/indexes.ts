@@ -1,10 +1,10 @@
 /** The public types of secondary indexes, and the validation of their definitions. */
 import * as Predicate from "effect/Predicate"
-import type * as Tuple from "../../../Tuple.ts"
-import { formatArgument } from "../../base/diagnostics/formatValue.ts"
-import * as Options from "../../base/options/options.ts"
-import { throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
-import { parseOrThrow } from "./parse.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import { formatArgument } from "../../../base/diagnostics/formatValue.ts"
+import * as Options from "../../../base/options/options.ts"
+import { throwIfUnknownOption } from "../../../base/options/unknownOptions.ts"
+import { parseOrThrow } from "../options/parse.ts"
 
 const TypeId = "~effect-dgen/DgenServer/Index"
 
