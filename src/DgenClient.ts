@@ -22,7 +22,7 @@ import type { CastInput } from "./internal/server/definition/model/model.ts"
 import type { Address, AddressArgs } from "./internal/server/definition/options/options.ts"
 import type * as Erased from "./internal/server/definition/types/erased.ts"
 import type { DefinitionOptions } from "./internal/server/definition/types/serviceClass.ts"
-import { checkTuidSchema } from "./internal/server/storage/tuid.ts"
+import { checkTuidSchema } from "./internal/server/storage/layout/tuid.ts"
 import { CurrentTenant, type Tenant } from "./internal/store/tenant/service.ts"
 import type * as Tuple from "./Tuple.ts"
 

@@ -171,7 +171,7 @@ export type { PurgeOptions } from "./internal/server/definition/types/purge.ts"
 export type { FindOptions, Found, IndexEntry, Listed, ListOptions } from "./internal/server/definition/types/queries.ts"
 export type { ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
 export type { CallTxError, HostedMessages } from "./internal/server/definition/types/transactional.ts"
-export { STATE_LIMIT_BYTES } from "./internal/server/storage/stateSize.ts"
+export { STATE_LIMIT_BYTES } from "./internal/server/storage/state/stateSize.ts"
 
 export type { StateVersions } from "./internal/server/definition/declarations/versions.ts"
 export { call, cast, info } from "./Protocol.ts"

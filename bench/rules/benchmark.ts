@@ -15,7 +15,7 @@ const COMMON_LIST = "store/transaction/contention/commonList.ts"
 const RESERVATION = "store/transaction/contention/reservation.ts"
 const CLAIM_HISTORY = "jobs/maintenance/claimHistory.ts"
 const SELECTION = "jobs/claim/selection.ts"
-const READ_HINT = "server/storage/readHint.ts"
+const READ_HINT = "server/storage/state/readHint.ts"
 
 export const RULES: Record<string, ReturnType<typeof rule>> = {
   commonList: rule("TPC-B, ten branches", COMMON_LIST, { "contended === undefined": "true" }),

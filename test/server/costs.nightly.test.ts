@@ -8,7 +8,7 @@ import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-d
 import { WatchKeys } from "../../src/internal/queue/notificationLog.ts"
 import { getIndexKeys, ReadyMarkers, ServerList } from "../../src/internal/queue/readyIndex.ts"
 import { Outboxes } from "../../src/internal/server/features/outbox/layout.ts"
-import { Alarms } from "../../src/internal/server/storage/alarmIndex.ts"
+import { Alarms } from "../../src/internal/server/storage/rows/alarmIndex.ts"
 import type * as Table from "../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"

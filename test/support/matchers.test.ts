@@ -1,7 +1,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { Timers } from "../../src/internal/server/storage/timers/storage.ts"
+import { Timers } from "../../src/internal/server/storage/agenda/timerRows.ts"
 import { controlledProcess } from "./commits.ts"
 import { containing, inTable } from "./matchers.ts"
 

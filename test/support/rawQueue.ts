@@ -5,7 +5,7 @@ import { releaseSender } from "../../src/internal/queue/discard.ts"
 import { formatStamp } from "../../src/internal/queue/ids.ts"
 import { queueKeys } from "../../src/internal/queue/layout.ts"
 import * as Queue from "../../src/internal/queue/queue.ts"
-import type { ServerKeys } from "../../src/internal/server/storage/layout.ts"
+import type { ServerKeys } from "../../src/internal/server/storage/layout/layout.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/attempt/service.ts"
 
 export const pushRaw = Effect.fnUntraced(function*(queue: DgenQueue.DgenQueue, items: ReadonlyArray<Uint8Array>) {

@@ -7,7 +7,7 @@ import { FetchHttpClient, HttpMiddleware, HttpRouter, HttpServer } from "effect/
 import { HttpApiClient } from "effect/http-api"
 import { RpcTest } from "effect/rpc"
 import { TestClock } from "effect/testing"
-import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { ServerKeys } from "../../../src/internal/server/storage/layout/layout.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { idle } from "../../support/idle.ts"
 import { until } from "../../support/until.ts"

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { Tenant } from "effect-dgen"
-import { Alarms, Expiries } from "../../../src/internal/server/storage/alarmIndex.ts"
+import { Alarms, Expiries } from "../../../src/internal/server/storage/rows/alarmIndex.ts"
 import { run } from "../../../src/testing/Simulation.ts"
 import { inTable } from "../../support/matchers.ts"
 import { accounts, serverRows } from "../hosting/accounts.ts"

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
-import * as Header from "../../../src/internal/server/storage/header.ts"
+import * as Header from "../../../src/internal/server/storage/rows/header.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import * as DgenServer from "../hostable.ts"
 import {

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Schema, Stream } from "effect"
 import { DgenServer, type Tuple } from "effect-dgen"
-import { States } from "../../../src/internal/server/storage/layout.ts"
+import { States } from "../../../src/internal/server/storage/layout/layout.ts"
 import { inTable } from "../../support/matchers.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { untilTrue } from "../../support/until.ts"

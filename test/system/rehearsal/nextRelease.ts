@@ -26,7 +26,7 @@ export const NEXT_RELEASE: ReadonlyArray<Patch> = [
 
   // New fields.
   {
-    file: "server/storage/header.ts",
+    file: "server/storage/rows/header.ts",
     text: "while (fields.length > REQUIRED_FIELDS",
     replacement: `fields.push(${mark})\nwhile (false`
   },
@@ -41,7 +41,7 @@ export const NEXT_RELEASE: ReadonlyArray<Patch> = [
 
   // New tables: of the tenant, of each server, and of each execution.
   insertAfter(
-    "server/storage/stateWrite.ts",
+    "server/storage/state/stateWrite.ts",
     "tx.set(keys.header, bytes)",
     `; ${setAdded("[...tx.prefix, 0x15, 1]")}; ${setAdded("keys.prefix")}`
   ),

@@ -2,7 +2,7 @@
 import { Effect, Exit, Fiber, Random, Schema } from "effect"
 import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
-import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { ServerKeys } from "../../../src/internal/server/storage/layout/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"

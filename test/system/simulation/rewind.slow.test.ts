@@ -4,7 +4,7 @@ import { Effect, Fiber, Layer, Logger, Option, Schedule, Schema, type Scope } fr
 import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { vi } from "vitest"
 import { StateEntry } from "../../../src/internal/server/core/instance/stateCache.ts"
-import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
+import { manifestKey } from "../../../src/internal/server/storage/manifest/manifest.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 import { makeApplication } from "../../store/tenant/everyWork.ts"

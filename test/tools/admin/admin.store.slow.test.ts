@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Option, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
-import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
+import { manifestKey } from "../../../src/internal/server/storage/manifest/manifest.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import type { ScanPage } from "../../../src/internal/tools/admin/operation/scan.ts"
 import type { MessageRow } from "../../../src/internal/tools/admin/servers/detail.ts"

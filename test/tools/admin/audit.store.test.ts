@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope, Stream } from "effect"
 import { Admin, type Backend, type Dashboard, Tenant } from "effect-dgen"
-import { Manifests } from "../../../src/internal/server/storage/manifest.ts"
+import { Manifests } from "../../../src/internal/server/storage/manifest/manifest.ts"
 import { AuditedServers } from "../../../src/internal/store/monitoring/auditRows.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
+import { manifestKey } from "../../../src/internal/server/storage/manifest/manifest.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { inTenant, makeTests, otherTenantLayer, overwrite, type TestServices } from "../../server/support.ts"
 import { controlledProcess, overtake } from "../../support/commits.ts"

@@ -8,7 +8,7 @@ import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, MemoryBac
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { DurableClock, Workflow } from "effect/workflow"
-import { nextRecordRemoval } from "../../../src/internal/server/storage/agenda/expiry.ts"
+import { nextRecordRemoval } from "../../../src/internal/server/storage/expiry/expiry.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { Hosted, inOwnTenantLayer, makeApplication, Reports } from "./application.ts"
 

@@ -9,9 +9,9 @@ import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { type Continuation, fromSource } from "../../jobs/definition/continuation.ts"
 import { validateContinuationTag, validateEncodedPayload } from "../definition/declarations/continuations.ts"
 import type { Definition } from "../definition/model/model.ts"
-import { formatTuid } from "../storage/layout.ts"
-import { declarePayloadSecrets } from "../storage/manifest.ts"
-import { encodeTuid } from "../storage/tuid.ts"
+import { formatTuid } from "../storage/layout/layout.ts"
+import { encodeTuid } from "../storage/layout/tuid.ts"
+import { declarePayloadSecrets } from "../storage/manifest/manifest.ts"
 
 /** The arguments are validated by the transaction that stores the continuation. */
 export const makeContinuation = (definition: Definition, tag: string, address: unknown): Continuation<unknown> =>

@@ -10,7 +10,7 @@ import type { DefinitionInfo } from "../../queue/inbox.ts"
 import { withAttempt } from "../../store/transaction/attempt/service.ts"
 import { NO_THRESHOLDS } from "../core/deadLetters/policy.ts"
 import { breakLock } from "../core/pipeline/lockedMessage.ts"
-import { Headers, ServerKeys } from "../storage/layout.ts"
+import { Headers, ServerKeys } from "../storage/layout/layout.ts"
 
 /** Returns the lock of a server, if it is held. */
 export const lock = (definition: DefinitionInfo, tuid: Tuple.Tuple) =>

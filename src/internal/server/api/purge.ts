@@ -52,8 +52,8 @@ import {
   writeBackfill
 } from "../features/indexes/storage.ts"
 import { outboxTuidPrefixes, purgeOutbox, readJobScopes } from "../features/outbox/purge.ts"
-import { eraseStaleEntries } from "../storage/idempotency/staleEntries.ts"
-import { ServerKeys, serversPrefix } from "../storage/layout.ts"
+import { eraseStaleEntries } from "../storage/expiry/staleEntries.ts"
+import { ServerKeys, serversPrefix } from "../storage/layout/layout.ts"
 import { removeAll } from "./kill.ts"
 import { checkPrefix } from "./validation.ts"
 

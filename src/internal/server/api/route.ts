@@ -7,8 +7,8 @@ import type { CancelSignal } from "../core/client/cancellation.ts"
 import { type OutgoingCall, runCall } from "../core/client/pendingCall.ts"
 import { deliverQueued } from "../core/client/queuedCall.ts"
 import { type CallDispatcher, getDispatchers, type Route } from "../hosting/dispatchers.ts"
-import { hasUndeclaredField } from "../storage/messageFields.ts"
-import type { ClientTarget, Recipient } from "../storage/target.ts"
+import type { ClientTarget, Recipient } from "../storage/layout/target.ts"
+import { hasUndeclaredField } from "../storage/manifest/messageFields.ts"
 
 export type CallOperation = "call" | "priorityCall"
 

@@ -50,9 +50,14 @@ import { OPTION_PLACES } from "../features/outbox/definition.ts"
 import { startOutboxWorker } from "../features/outbox/worker.ts"
 import type { Host } from "../hosting/host.ts"
 import { startGuest, startHost } from "../hosting/start.ts"
-import { serverQueueRef } from "../storage/layout.ts"
-import { type ServerAccess, type ServerOperation, withCurrentServer, withServer } from "../storage/serverAccess.ts"
-import { checkTuidSchema } from "../storage/tuid.ts"
+import { serverQueueRef } from "../storage/layout/layout.ts"
+import {
+  type ServerAccess,
+  type ServerOperation,
+  withCurrentServer,
+  withServer
+} from "../storage/layout/serverAccess.ts"
+import { checkTuidSchema } from "../storage/layout/tuid.ts"
 import { rejectOtherOptions, resolveTuidUnchecked } from "./arguments.ts"
 import { makeClient } from "./client.ts"
 import { makeContinuation } from "./continuation.ts"

@@ -25,8 +25,8 @@ import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/model/re
 import { startEventMaintenance } from "../features/events/maintenance.ts"
 import { serverRemovals } from "../features/events/nextRemovals.ts"
 import { acquireOutboxWorker } from "../features/outbox/worker.ts"
-import { startExpiry } from "../storage/agenda/expiry.ts"
-import type { ServerKeys } from "../storage/layout.ts"
+import { startExpiry } from "../storage/expiry/expiry.ts"
+import type { ServerKeys } from "../storage/layout/layout.ts"
 import { makeHandle } from "./handle.ts"
 
 /** Starts a server in the current scope and returns its handle. */

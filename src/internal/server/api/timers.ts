@@ -20,13 +20,13 @@ import type { Definition } from "../definition/model/model.ts"
 import type { Address } from "../definition/options/options.ts"
 import { invalidOption } from "../definition/options/parse.ts"
 import type { TimerInfo } from "../definition/types/api.ts"
-import { declarePayloadSecrets } from "../storage/manifest.ts"
-import { type ServerAccess, withServer } from "../storage/serverAccess.ts"
-import type { ClientTarget } from "../storage/target.ts"
+import type { TimerRecurrence, TimerRow } from "../storage/agenda/timerRows.ts"
+import { type ServerAccess, withServer } from "../storage/layout/serverAccess.ts"
+import type { ClientTarget } from "../storage/layout/target.ts"
+import { declarePayloadSecrets } from "../storage/manifest/manifest.ts"
 import { isTimerId, parseTimerOptions } from "../storage/timers/options.ts"
 import { readTimerPage } from "../storage/timers/read.ts"
 import { cancelTimer, setTimer } from "../storage/timers/set.ts"
-import type { TimerRecurrence, TimerRow } from "../storage/timers/storage.ts"
 
 /**
  * Sets a timer that casts a message, and returns the timer's id. The payload can be omitted if the message has none.

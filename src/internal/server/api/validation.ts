@@ -14,7 +14,7 @@ import { HOST_RULES, MAX_CALL_CRASHES, START_RULES } from "../definition/options
 import type { Address, HostOptions, Options } from "../definition/options/options.ts"
 import { invalidOption, parseOptions, rejectUnknownOptions } from "../definition/options/parse.ts"
 import { PAGE_RULES } from "../features/indexes/find.ts"
-import { encodePrefix, encodeTuid } from "../storage/tuid.ts"
+import { encodePrefix, encodeTuid } from "../storage/layout/tuid.ts"
 import { resolveTuidUnchecked } from "./arguments.ts"
 import { type ListQuery } from "./list.ts"
 

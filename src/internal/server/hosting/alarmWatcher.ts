@@ -41,7 +41,7 @@ import { runTransaction, transact } from "../../store/transaction/retries/retryL
 import { PollGate } from "../../store/watches/pollGate.ts"
 import { type WatchLoop, withWatchLoop } from "../../store/watches/watchLoop.ts"
 import type { Definition } from "../definition/model/model.ts"
-import { type AlarmRow, Alarms, dueMillisOf, readEachShard, shardRange } from "../storage/alarmIndex.ts"
+import { type AlarmRow, Alarms, dueMillisOf, readEachShard, shardRange } from "../storage/rows/alarmIndex.ts"
 import { fireDueAlarms } from "./dueTimers.ts"
 import type { Placement } from "./placement.ts"
 

@@ -35,8 +35,8 @@ import {
   setGauges,
   timerLatenessGauge
 } from "../core/instance/gauges.ts"
-import { ServerKeys } from "../storage/layout.ts"
-import { isHostedTuid } from "../storage/tuid.ts"
+import { ServerKeys } from "../storage/layout/layout.ts"
+import { isHostedTuid } from "../storage/layout/tuid.ts"
 import type { Host } from "./host.ts"
 
 const PAGE_ROWS = 10_000

@@ -11,7 +11,7 @@ import type { ServerRef } from "../../queue/readyIndex.ts"
 import type { Keyspace } from "../../store/transaction/attempt/attempt.ts"
 import type { OutgoingCall } from "../core/client/pendingCall.ts"
 import type { OwnerRoute } from "../core/direct/localSend.ts"
-import type { Recipient } from "../storage/target.ts"
+import type { Recipient } from "../storage/layout/target.ts"
 
 /**
  * - `queued`: one transaction enqueues the call, and a consumer handles it in another.

@@ -15,9 +15,9 @@ import { CurrentAttempt } from "../../store/transaction/attempt/service.ts"
 import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
 import type { Behaviour } from "../definition/model/model.ts"
 import { openAgenda } from "../storage/agenda/access.ts"
-import { alarmKey, Alarms } from "../storage/alarmIndex.ts"
-import * as Header from "../storage/header.ts"
-import { ServerKeys } from "../storage/layout.ts"
+import { ServerKeys } from "../storage/layout/layout.ts"
+import { alarmKey, Alarms } from "../storage/rows/alarmIndex.ts"
+import * as Header from "../storage/rows/header.ts"
 import { fireDueTimers } from "../storage/timers/fire.ts"
 
 /** Number of bytes after which a transaction stops firing timers and only marks the remaining servers ready. */

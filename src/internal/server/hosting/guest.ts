@@ -18,8 +18,8 @@ import type { ServerInstance } from "../core/instance/instance.ts"
 import { LARGE_STATE_BYTES } from "../core/instance/largeStates.ts"
 import { catalogKey } from "../core/instance/reads.ts"
 import { storedStateReads } from "../core/instance/record.ts"
-import { latestStateVersion, type ServerHeader } from "../storage/header.ts"
-import { declareSecrets, isPublished, manifestKey, undeclaredManifestKeys } from "../storage/manifest.ts"
+import { declareSecrets, isPublished, manifestKey, undeclaredManifestKeys } from "../storage/manifest/manifest.ts"
+import { latestStateVersion, type ServerHeader } from "../storage/rows/header.ts"
 
 /** The servers whose state was large when this process last saw it. */
 const largeServers = new WeakSet<ServerInstance>()

@@ -18,9 +18,9 @@ import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleCheck
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { describeStoredWork, isRunning, readDueMillis, RUNNING_WORK } from "../core/consumer/pendingWork.ts"
-import { readExpiryMillis } from "../storage/agenda/expiry.ts"
-import { dueMillisOf, readNextAlarms } from "../storage/alarmIndex.ts"
-import { formatTuid, ServerKeys } from "../storage/layout.ts"
+import { readExpiryMillis } from "../storage/expiry/expiry.ts"
+import { formatTuid, ServerKeys } from "../storage/layout/layout.ts"
+import { dueMillisOf, readNextAlarms } from "../storage/rows/alarmIndex.ts"
 import type { Host } from "./host.ts"
 
 /** Number of lines after which a check reads no further servers. */

@@ -20,10 +20,10 @@ import { isStoreFailure } from "../../store/transaction/failures/failures.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
 import type { Definition } from "../definition/model/model.ts"
 import { readTuids } from "../features/indexes/scan.ts"
-import { ServerKeys } from "../storage/layout.ts"
-import { loadFailureKey, LoadFailures } from "../storage/loadFailure.ts"
-import { readCurrentState } from "../storage/state.ts"
-import { decodeTuid } from "../storage/tuid.ts"
+import { ServerKeys } from "../storage/layout/layout.ts"
+import { decodeTuid } from "../storage/layout/tuid.ts"
+import { loadFailureKey, LoadFailures } from "../storage/state/loadFailure.ts"
+import { readCurrentState } from "../storage/state/state.ts"
 
 /** Few servers are read at a time, so that a pass leaves the store to messages. */
 const CONCURRENCY = 4

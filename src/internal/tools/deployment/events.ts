@@ -12,7 +12,7 @@ import { decodeEvent, type StoredEvent } from "../../server/features/events/entr
 import { EventOrder, EventSpace, getEventKeys, type Position, positionOf } from "../../server/features/events/layout.ts"
 import { readOrderedEvents } from "../../server/features/events/log.ts"
 import { Projections } from "../../server/features/events/projectionRows.ts"
-import { tuidMismatch } from "../../server/storage/tuid.ts"
+import { tuidMismatch } from "../../server/storage/layout/tuid.ts"
 import { runTransaction } from "../admin/operation/scan.ts"
 import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
 import { describeIgnored, toIgnoredProblems } from "./ignoredFields.ts"

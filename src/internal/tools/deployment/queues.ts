@@ -14,7 +14,7 @@ import { makeQueueStore } from "../../adapters/persistence/queueStore.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
 import { Registry } from "../../base/runtime/dryRun.ts"
 import type { AnyCodec } from "../../server/definition/model/model.ts"
-import { describeMismatch } from "../../server/storage/payloadErrors.ts"
+import { describeMismatch } from "../../server/storage/layout/payloadErrors.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { queueJobType } from "../../workflows/durableQueue/jobNames.ts"
 

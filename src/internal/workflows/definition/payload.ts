@@ -8,7 +8,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaIssue from "effect/SchemaIssue"
 import { catchProblems, reportingProblem } from "../../base/encoding/codec.ts"
-import { describeMismatch } from "../../server/storage/payloadErrors.ts"
+import { describeMismatch } from "../../server/storage/layout/payloadErrors.ts"
 
 const construct = (schema: Schema.Top, input: unknown): Result.Result<unknown, Schema.SchemaError> =>
   Result.mapError(Result.try(() => schema.make(input)), (thrown) => {

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Exit, Layer, Schedule, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
-import { WaitingMarkers } from "../../../../src/internal/server/storage/layout.ts"
+import { WaitingMarkers } from "../../../../src/internal/server/storage/layout/layout.ts"
 import {
   commitWith,
   controlledProcess,

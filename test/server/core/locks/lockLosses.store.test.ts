@@ -5,7 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { Admin, DgenQueue, type DgenServer, Tenant } from "effect-dgen"
-import { LockedMessages } from "../../../../src/internal/server/storage/layout.ts"
+import { LockedMessages } from "../../../../src/internal/server/storage/layout/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import type { LockInfo } from "../../../../src/internal/tools/admin/servers/problems.ts"
 import { inTable } from "../../../support/matchers.ts"

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Latch, Option } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant, Transaction } from "effect-dgen"
-import { LockedMessages } from "../../../../src/internal/server/storage/layout.ts"
+import { LockedMessages } from "../../../../src/internal/server/storage/layout/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { commitWith } from "../../../support/commits.ts"
 import { inTable } from "../../../support/matchers.ts"

@@ -1,7 +1,7 @@
 /** Fixture: transactions that wait for the same server, and so share a commit. */
 import { Effect, Exit, Fiber, Latch } from "effect"
 import { Backend, type BackendError, Tenant, Transaction } from "effect-dgen"
-import { Headers } from "../../../../src/internal/server/storage/layout.ts"
+import { Headers } from "../../../../src/internal/server/storage/layout/layout.ts"
 import { inTable } from "../../../support/matchers.ts"
 import { untilTrue } from "../../../support/until.ts"
 import { inTenant, interceptedTenant } from "../../support.ts"

@@ -2,8 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
-import * as Header from "../../../../src/internal/server/storage/header.ts"
-import { Headers } from "../../../../src/internal/server/storage/layout.ts"
+import { Headers } from "../../../../src/internal/server/storage/layout/layout.ts"
+import * as Header from "../../../../src/internal/server/storage/rows/header.ts"
 import { inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {

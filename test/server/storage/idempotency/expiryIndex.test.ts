@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Array, Effect, Schedule } from "effect"
 import { Admin, type Backend, Tuple } from "effect-dgen"
-import { Expiries } from "../../../../src/internal/server/storage/alarmIndex.ts"
+import { Expiries } from "../../../../src/internal/server/storage/rows/alarmIndex.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { controlledProcess, keyOfWrite, overtake } from "../../../support/commits.ts"
 import { inTable, mustMatch } from "../../../support/matchers.ts"

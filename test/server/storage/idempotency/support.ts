@@ -3,14 +3,14 @@ import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { DefinitionSpace } from "../../../../src/internal/queue/spaces.ts"
 import { Agendas } from "../../../../src/internal/server/storage/agenda/row.ts"
-import { Expiries } from "../../../../src/internal/server/storage/alarmIndex.ts"
 import {
   LongReplies,
   OpenRecords,
   recordKey,
   Records
 } from "../../../../src/internal/server/storage/idempotency/records.ts"
-import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
+import { ServerKeys } from "../../../../src/internal/server/storage/layout/layout.ts"
+import { Expiries } from "../../../../src/internal/server/storage/rows/alarmIndex.ts"
 import type { AnyTable } from "../../../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { inTable } from "../../../support/matchers.ts"

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Stream } from "effect"
 import { Admin, type Backend, MemoryBackend, Tenant } from "effect-dgen"
-import { Alarms } from "../../../../src/internal/server/storage/alarmIndex.ts"
+import { Alarms } from "../../../../src/internal/server/storage/rows/alarmIndex.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { runOnce } from "../../../../src/internal/store/transaction/retries/runAttempt.ts"
 import { makeRandom } from "../../../support/seed.ts"

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Clock, Cron, DateTime, Effect } from "effect"
 import { MemoryBackend, Tenant } from "effect-dgen"
-import { TimerIds, Timers } from "../../../../src/internal/server/storage/timers/storage.ts"
+import { TimerIds, Timers } from "../../../../src/internal/server/storage/agenda/timerRows.ts"
 import { inTable } from "../../../support/matchers.ts"
 import { race } from "../../../support/races.ts"
 import { makeTests, overwrite, rowsUnder, scan, serverKeys } from "../../support.ts"

@@ -2,7 +2,7 @@
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { toRow } from "../../../../src/internal/server/storage/agenda/row.ts"
-import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
+import { ServerKeys } from "../../../../src/internal/server/storage/layout/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { rowsUnder } from "../../support.ts"
 

@@ -3,7 +3,7 @@ import { Clock, Effect, Exit, Layer, Random, Schedule, Schema, SchemaGetter } fr
 import { DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { readAgenda } from "../../../../src/internal/server/storage/agenda/access.ts"
-import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
+import { ServerKeys } from "../../../../src/internal/server/storage/layout/layout.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { computeExecutionId } from "../../../../src/internal/workflows/storage/executionKeys.ts"
 import { deathNotice, type Handled, isRepaired, type Run, type State } from "./journal.ts"

@@ -9,7 +9,7 @@
  */
 import { Effect, Exit, Fiber, Random, Stream } from "effect"
 import { Admin, Tenant, type Transaction } from "effect-dgen"
-import { Headers, ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
+import { Headers, ServerKeys } from "../../../../src/internal/server/storage/layout/layout.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
 import { allFaults, type Faults, type Process, type World } from "../../../../src/testing/Simulation.ts"
 import { Application, Flow, Work } from "./application.ts"

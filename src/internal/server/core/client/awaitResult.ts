@@ -14,7 +14,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { waitUntil } from "../../../store/watches/watchLoop.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
-import type { ClientTarget } from "../../storage/target.ts"
+import type { ClientTarget } from "../../storage/layout/target.ts"
 import * as Replies from "../replies/replyCodec.ts"
 
 /** Waits until the record of an idempotency key is no longer open, and returns the encoded reply. */

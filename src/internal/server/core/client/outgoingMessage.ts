@@ -21,9 +21,9 @@ import { nextIdentity } from "../../../store/transaction/operations/identities.t
 import { storeTimeMillis } from "../../../store/transaction/time/storeTime.ts"
 import { InvalidOption, type InvalidPayload, PayloadTooLarge } from "../../definition/errors/errors.ts"
 import type { CastInput, Definition, Message, MessageKind, SendTerms } from "../../definition/model/model.ts"
-import { serverIdentity } from "../../storage/layout.ts"
-import { checkPayloadSize, invalidPayload, MAX_MESSAGE_BYTES } from "../../storage/payloadErrors.ts"
-import type { ClientTarget, Recipient } from "../../storage/target.ts"
+import { serverIdentity } from "../../storage/layout/layout.ts"
+import { checkPayloadSize, invalidPayload, MAX_MESSAGE_BYTES } from "../../storage/layout/payloadErrors.ts"
+import type { ClientTarget, Recipient } from "../../storage/layout/target.ts"
 import { isKeyIndexed, type Outgoing } from "./resent.ts"
 import { checkSendOptions, SEND_OPTIONS } from "./sendOptions.ts"
 

@@ -8,8 +8,8 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import { reasonOf } from "../../../queue/deadLetterCause.ts"
 import * as Queue from "../../../queue/queue.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { LoadFailures } from "../../storage/loadFailure.ts"
-import type { ClientTarget } from "../../storage/target.ts"
+import type { ClientTarget } from "../../storage/layout/target.ts"
+import { LoadFailures } from "../../storage/state/loadFailure.ts"
 
 const DETAILS = "`effect-dgen servers get` has the details"
 

@@ -10,7 +10,7 @@ import * as Context from "effect/Context"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import type { Keyspace } from "../../../store/transaction/attempt/attempt.ts"
-import type { ClientTarget } from "../../storage/target.ts"
+import type { ClientTarget } from "../../storage/layout/target.ts"
 
 /** Beyond this number of servers, the oldest crash is forgotten. */
 const MAX_SERVERS = 1_000

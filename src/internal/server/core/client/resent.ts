@@ -27,7 +27,7 @@ import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fin
 import { queuedKey } from "../../storage/idempotency/queuedKeys.ts"
 import { decodeRecord } from "../../storage/idempotency/recordCodec.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
-import type { ClientTarget, Recipient } from "../../storage/target.ts"
+import type { ClientTarget, Recipient } from "../../storage/layout/target.ts"
 import * as Replies from "../replies/replyCodec.ts"
 
 /** A message with its encoded payload. */

@@ -1,7 +1,12 @@
 /** The span in which a message is sent. The span of the message's handler is its child, in any process. */
 import type * as Effect from "effect/Effect"
 import { messagingOptions, traced } from "../../../base/telemetry/tracing.ts"
-import { type AddressedServer, formatSpanSubject, type PayloadSchemas, serverIdentity } from "../../storage/layout.ts"
+import {
+  type AddressedServer,
+  formatSpanSubject,
+  type PayloadSchemas,
+  serverIdentity
+} from "../../storage/layout/layout.ts"
 
 /** The operations whose messages never pass through the server's queue. */
 const UNQUEUED = new Set(["priorityCall", "priorityCast", "info", "callTx"])

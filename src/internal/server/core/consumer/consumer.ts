@@ -23,7 +23,7 @@ import { logWarning } from "../../../base/telemetry/logging.ts"
 import { isClosed } from "../../../store/tenant/lifetime.ts"
 import { type WatchLoop, withWatchLoop } from "../../../store/watches/watchLoop.ts"
 import { record } from "../../definition/telemetry/metrics.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { serverIdentity } from "../../storage/layout/layout.ts"
 import { HandlerCrash } from "../handlers/invoke.ts"
 import {
   isEnded,

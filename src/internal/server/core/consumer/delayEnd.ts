@@ -10,7 +10,7 @@ import * as Envelopes from "../../../queue/envelope.ts"
 import { decodeHeader, isFailing } from "../../../queue/itemHeader.ts"
 import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
 
 /** Returns why the delay should end now, or `undefined` if it should go on. */
 type Check = (tx: Attempt) => Effect.Effect<"removed" | "retried" | undefined>

@@ -30,7 +30,7 @@ import { ImpureTransaction, StrictMode } from "../../../store/transaction/guards
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { HandlerTimeout } from "../../definition/errors/errors.ts"
 import { record, recordRetry } from "../../definition/telemetry/metrics.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { serverIdentity } from "../../storage/layout/layout.ts"
 import { runActions } from "../actions/actions.ts"
 import { rememberCrash } from "../client/recentCrashes.ts"
 import { recordDeliveryFailure, reportDeadLetter } from "../deadLetters/attempts.ts"

@@ -18,7 +18,7 @@ import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { StoreSlot } from "../../../store/transaction/overload/storeLoad.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { WaitingMarkers } from "../../storage/layout.ts"
+import { WaitingMarkers } from "../../storage/layout/layout.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 
 const SERVERS_PER_READ = 512

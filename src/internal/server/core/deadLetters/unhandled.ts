@@ -7,9 +7,9 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type HistoryOutcome, resizeAndAppend } from "../../features/history/storage.ts"
-import * as Header from "../../storage/header.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
-import * as Manifest from "../../storage/manifest.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
+import * as Manifest from "../../storage/manifest/manifest.ts"
+import * as Header from "../../storage/rows/header.ts"
 
 export const recordUnhandled = Effect.fnUntraced(function*(
   tx: Attempt,

@@ -23,7 +23,7 @@ import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../../store/transacti
 import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../../definition/errors/errors.ts"
 import type { MessageKind } from "../../definition/model/model.ts"
 import type { PriorityError } from "../../definition/types/api.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { serverIdentity } from "../../storage/layout/layout.ts"
 import * as Clients from "../client/client.ts"
 import { enqueueCasts } from "../client/enqueue.ts"
 import {

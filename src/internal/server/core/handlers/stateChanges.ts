@@ -24,7 +24,7 @@ import { isFrozenError } from "../../state/freeze.ts"
 import { isUnchangeable } from "../../state/sharing.ts"
 import { findChange, mayHaveUnfrozenParts, takeSnapshot } from "../../state/snapshot.ts"
 import { undoChanges, type WatchedPart } from "../../state/unfrozenParts.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { serverIdentity } from "../../storage/layout/layout.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import type { HandlerInvoker } from "./purity.ts"
 

@@ -14,7 +14,7 @@ import * as Queue from "../../../queue/queue.ts"
 import { recordActivity } from "../../../store/monitoring/activityRecorder.ts"
 import type { Attempt, Keyspace } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/operations/chunks.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
 
 export interface QueueSample {
   readonly queueLength: number

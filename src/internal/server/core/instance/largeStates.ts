@@ -6,8 +6,8 @@ import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type MetricSource, record } from "../../definition/telemetry/metrics.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
-import { STATE_LIMIT_BYTES } from "../../storage/stateSize.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
+import { STATE_LIMIT_BYTES } from "../../storage/state/stateSize.ts"
 
 /** Smaller states are not recorded, so that their commits pay nothing for the metric. */
 export const LARGE_STATE_BYTES = 100_000

@@ -21,7 +21,7 @@ import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
 import type { Keyspace } from "../../../store/transaction/attempt/attempt.ts"
-import type { ClientTarget, Recipient } from "../../storage/target.ts"
+import type { ClientTarget, Recipient } from "../../storage/layout/target.ts"
 
 const occupancies = memoizeAcrossCopies(
   "occupancies",

@@ -7,9 +7,9 @@
 import { type CacheBudget, CacheEntry } from "../../../base/memory/cacheBudget.ts"
 import { valueBytes } from "../../../base/memory/valueSize.ts"
 import type { Definition } from "../../definition/model/model.ts"
-import type { ServerHeader } from "../../storage/header.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
-import type { Recipient } from "../../storage/target.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
+import type { Recipient } from "../../storage/layout/target.ts"
+import type { ServerHeader } from "../../storage/rows/header.ts"
 import type { CacheExpiry } from "./cacheExpiry.ts"
 
 /** What an entry takes besides its state. */

@@ -10,8 +10,8 @@ import { getEventLogKeys } from "../../features/events/layout.ts"
 import { Catalogs } from "../../features/indexes/storage.ts"
 import { readsOfEagerStart } from "../../features/outbox/eagerStart.ts"
 import { NextSequences } from "../../features/outbox/layout.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
-import { ReadHint } from "../../storage/readHint.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
+import { ReadHint } from "../../storage/state/readHint.ts"
 
 export { prefetchHistory } from "../../features/history/storage.ts"
 

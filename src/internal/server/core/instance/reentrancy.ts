@@ -11,8 +11,8 @@ import { equalsBytes } from "../../../../Tuple.ts"
 import { optionalReference } from "../../../base/runtime/optionalReference.ts"
 import { guardContext } from "../../../base/telemetry/userContext.ts"
 import { WouldDeadlock } from "../../definition/errors/errors.ts"
-import { serverIdentity } from "../../storage/layout.ts"
-import type { ClientTarget } from "../../storage/target.ts"
+import { serverIdentity } from "../../storage/layout/layout.ts"
+import type { ClientTarget } from "../../storage/layout/target.ts"
 
 /** One execution of an action, a locked handler or a transaction on behalf of a server. */
 export interface ServerExecution {

@@ -9,8 +9,8 @@
 import * as Cause from "effect/Cause"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
-import { OutdatedState } from "../../storage/state.ts"
-import { rejectedState } from "../../storage/stateSize.ts"
+import { OutdatedState } from "../../storage/state/state.ts"
+import { rejectedState } from "../../storage/state/stateSize.ts"
 import { HandlerCrash, type IncomingMessage } from "../handlers/invoke.ts"
 import type { Batch } from "./model.ts"
 

@@ -1,5 +1,5 @@
 /**
- * Sees to it that a server's lost calls of workflows are failed (`storage/openCalls.ts`), or their executions would wait for
+ * Sees to it that a server's lost calls of workflows are failed (`storage/rows/openCalls.ts`), or their executions would wait for
  * ever. The process that has ended the server does that at once. In case it crashes first, every process with a worker of
  * workflows also looks for such servers.
  *
@@ -16,8 +16,8 @@ import { CurrentTenantStarter } from "../../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { startSweeper } from "../../../store/tenant/sweeper.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { ServerKeys } from "../../storage/layout.ts"
-import { failLostCalls, Losses } from "../../storage/openCalls.ts"
+import { ServerKeys } from "../../storage/layout/layout.ts"
+import { failLostCalls, Losses } from "../../storage/rows/openCalls.ts"
 
 const LOOP = { component: "replies", name: "the failing of the calls to a killed or terminated server" } as const
 

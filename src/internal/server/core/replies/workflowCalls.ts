@@ -1,5 +1,5 @@
 /**
- * Tells the open call of a workflow (`storage/openCalls.ts`) what has become of its message. An execution outlives every
+ * Tells the open call of a workflow (`storage/rows/openCalls.ts`) what has become of its message. An execution outlives every
  * process, so its reply goes to its history, and a dead letter only makes it wait.
  */
 import * as Effect from "effect/Effect"
@@ -7,8 +7,8 @@ import { reasonOf } from "../../../queue/deadLetterCause.ts"
 import { openCallOf } from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Message } from "../../definition/model/model.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
-import * as OpenCalls from "../../storage/openCalls.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
+import * as OpenCalls from "../../storage/rows/openCalls.ts"
 import * as Replies from "./replyCodec.ts"
 
 /** Stores an encoded reply in the caller's history. Returns whether the execution receives it. */

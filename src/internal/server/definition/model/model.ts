@@ -71,7 +71,7 @@ export interface Definition {
    * host.
    */
   readonly hosted: boolean
-  /** The schema of the tuids, if the definition declares one (`storage/tuid.ts`). */
+  /** The schema of the tuids, if the definition declares one (`storage/layout/tuid.ts`). */
   readonly tuid?: AnyCodec | undefined
   /** Number of handled messages that each server keeps, or 0. */
   readonly history: number

@@ -21,8 +21,8 @@ import { GATE_CLOSED } from "../../../store/transaction/failures/failures.ts"
 import { type CancelSignal, withCancellation } from "../../core/client/cancellation.ts"
 import { untilTenantCloses } from "../../core/client/pendingCall.ts"
 import type { ServerStopped } from "../../definition/errors/errors.ts"
-import { serverIdentity } from "../../storage/layout.ts"
-import type { ClientTarget } from "../../storage/target.ts"
+import { serverIdentity } from "../../storage/layout/layout.ts"
+import type { ClientTarget } from "../../storage/layout/target.ts"
 
 /** Returns whether a call of this fiber must go through `passGate` before it is sent. */
 export const isHeldByGate = ({ tenant: { gate } }: ClientTarget, fiber: Fiber.Fiber<unknown, unknown>): boolean => {

@@ -30,7 +30,7 @@ import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { Definition } from "../../definition/model/model.ts"
-import * as Header from "../../storage/header.ts"
+import * as Header from "../../storage/rows/header.ts"
 import type { HostLoad } from "./hostLoad.ts"
 import type { LineGroup, ServerLine } from "./serverLine.ts"
 

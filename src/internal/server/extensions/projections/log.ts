@@ -28,7 +28,7 @@ import {
 import { type DefinitionEventKeys, isBelowFloor, type Position, positionKey } from "../../features/events/layout.ts"
 import { orderRangeAfter, readOrderedEvents } from "../../features/events/log.ts"
 import { Deletions, type ProjectionKeys, type ProjectionRow } from "../../features/events/projectionRows.ts"
-import { decodeTuid } from "../../storage/tuid.ts"
+import { decodeTuid } from "../../storage/layout/tuid.ts"
 
 /** Maximum size of the events in a batch, unless it has only one. A transaction can write ten times as much. */
 const MAX_BATCH_BYTES = 1_000_000

@@ -15,7 +15,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { UndoLog } from "../../../store/transaction/attempt/undoLog.ts"
 import { type CachedState, StateCache } from "../../core/instance/stateCache.ts"
 import type { Definition } from "../../definition/model/model.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
 
 const ATTEMPT_STATES = Symbol.for("effect-dgen/server/attemptStates")
 

@@ -63,11 +63,11 @@ import { HandlerCrashed, ImpureHandler, Locked } from "../../definition/errors/e
 import type { Behaviour, Options } from "../../definition/model/model.ts"
 import { record } from "../../definition/telemetry/metrics.ts"
 import { prefetchHistory } from "../../features/history/storage.ts"
-import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
-import { declareState, undeclaredStateReads } from "../../storage/manifest.ts"
-import { restoreCurrentServer } from "../../storage/serverAccess.ts"
-import { decodeError, isFreeOfData, withServerIdentity } from "../../storage/state.ts"
-import type { Recipient } from "../../storage/target.ts"
+import { serverIdentity, ServerKeys } from "../../storage/layout/layout.ts"
+import { restoreCurrentServer } from "../../storage/layout/serverAccess.ts"
+import type { Recipient } from "../../storage/layout/target.ts"
+import { declareState, undeclaredStateReads } from "../../storage/manifest/manifest.ts"
+import { decodeError, isFreeOfData, withServerIdentity } from "../../storage/state/state.ts"
 import { AttemptStates } from "./attemptStates.ts"
 
 /** The pipeline reads only these options of a callee, which never locks, stops or runs an action. */

@@ -24,8 +24,8 @@ import { CurrentInvoker } from "../../core/handlers/purity.ts"
 import { type ReadMode, readThroughCache } from "../../core/instance/cachedReads.ts"
 import { StateCache } from "../../core/instance/stateCache.ts"
 import type { Definition } from "../../definition/model/model.ts"
-import { ServerKeys } from "../../storage/layout.ts"
-import { firstStateRows, isLikelySplit } from "../../storage/state.ts"
+import { ServerKeys } from "../../storage/layout/layout.ts"
+import { firstStateRows, isLikelySplit } from "../../storage/state/state.ts"
 import { findCycle } from "./callTx.ts"
 
 /** Returns the state of each server or its error. A server without a state has `undefined`. The tuids are in their stored form. */

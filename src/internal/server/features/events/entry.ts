@@ -31,7 +31,7 @@ import type { EventEntry } from "../../definition/declarations/events.ts"
 import { migrate } from "../../definition/declarations/versions.ts"
 import { UndecodableEvent } from "../../definition/errors/eventErrors.ts"
 import type { EventLogDefinition } from "../../definition/model/model.ts"
-import { formatTuid } from "../../storage/layout.ts"
+import { formatTuid } from "../../storage/layout/layout.ts"
 import {
   type DefinitionEventKeys,
   EventLogKeys,

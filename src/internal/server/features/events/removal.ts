@@ -29,7 +29,7 @@ import { packStampedTuple } from "../../../base/encoding/tuple/writer.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { notifySubscribers } from "../../../store/watches/keyWatcher.ts"
-import { ServerKeys } from "../../storage/layout.ts"
+import { ServerKeys } from "../../storage/layout/layout.ts"
 import {
   decodeEventRow,
   decodeTime,

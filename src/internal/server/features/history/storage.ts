@@ -33,9 +33,9 @@ import * as Value from "../../../store/table/value.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../../store/transaction/attempt/attempt.ts"
 import { commitBuffer } from "../../../store/transaction/attempt/commitBuffer.ts"
 import { MIN_HIT_STREAK, speculate } from "../../../store/transaction/reads/speculation.ts"
-import * as Header from "../../storage/header.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
-import { writeHeader } from "../../storage/stateWrite.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
+import * as Header from "../../storage/rows/header.ts"
+import { writeHeader } from "../../storage/state/stateWrite.ts"
 
 const OUTCOMES = [
   "reply",

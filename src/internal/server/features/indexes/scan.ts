@@ -17,8 +17,8 @@ import type * as Table from "../../../store/table/table.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { type ServerKeys } from "../../storage/layout.ts"
-import { isHostedTuid } from "../../storage/tuid.ts"
+import { type ServerKeys } from "../../storage/layout/layout.ts"
+import { isHostedTuid } from "../../storage/layout/tuid.ts"
 import * as Storage from "./storage.ts"
 
 /** Number of servers per read, and between two writes of the position. */

@@ -38,7 +38,7 @@ import * as Value from "../../../store/table/value.ts"
 import type { Attempt, ReadMode } from "../../../store/transaction/attempt/attempt.ts"
 import { sendSignal, signalKey } from "../../../store/watches/watch.ts"
 import { type IndexVersion, makeIndexVersion } from "../../definition/model/indexes.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
+import type { ServerKeys } from "../../storage/layout/layout.ts"
 
 const EMPTY = new Uint8Array(0)
 

@@ -15,8 +15,8 @@ import { getMask } from "../../../base/redaction/deriveMask.ts"
 import { ANY, tuple } from "../../../base/redaction/mask.ts"
 import * as Jobs from "../../../jobs/definition/model.ts"
 import type { Action, Definition } from "../../definition/model/model.ts"
-import { formatTuid } from "../../storage/layout.ts"
-import { decodeTuid } from "../../storage/tuid.ts"
+import { formatTuid } from "../../storage/layout/layout.ts"
+import { decodeTuid } from "../../storage/layout/tuid.ts"
 import {
   actionJobType,
   advanceOutbox,

@@ -17,7 +17,7 @@ import { isTime } from "../../../store/table/limits.ts"
 import * as Table from "../../../store/table/table.ts"
 import * as Value from "../../../store/table/value.ts"
 import type { RowEncoder } from "../../../store/transaction/attempt/overlay.ts"
-import { decodePosition, encodePosition, isRecurrence, type StoredTimer } from "../timers/storage.ts"
+import { decodePosition, encodePosition, isRecurrence, type StoredTimer } from "./timerRows.ts"
 
 /** A timer that has fired for the last time, and whose message has not been handled. */
 export type FiredTimer = Pick<StoredTimer, "id" | "generation">

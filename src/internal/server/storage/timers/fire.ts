@@ -36,13 +36,13 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { storeTimeMillis } from "../../../store/transaction/time/storeTime.ts"
 import { openAgenda, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
-import type { ServerKeys } from "../layout.ts"
-import { hasUndeclaredField } from "../messageFields.ts"
-import type { Recipient } from "../target.ts"
+import { type StoredTimer, TimerCount, type TimerIdRecord, TimerIds, Timers, toTimerRow } from "../agenda/timerRows.ts"
+import type { ServerKeys } from "../layout/layout.ts"
+import type { Recipient } from "../layout/target.ts"
+import { hasUndeclaredField } from "../manifest/messageFields.ts"
 import * as TimerMessages from "./messages.ts"
 import { toOccurrences } from "./options.ts"
 import { readFirstDue, readSomeTimers, type SomeTimers } from "./read.ts"
-import { type StoredTimer, TimerCount, type TimerIdRecord, TimerIds, Timers, toTimerRow } from "./storage.ts"
 
 /** Maximum number of timers, and of message bytes, per transaction. The limits leave space for the batch's state. */
 const MAX_TIMERS_PER_TRANSACTION = 500

@@ -15,8 +15,8 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/operations/chunks.ts"
-import { LockedMessages, type ServerKeys } from "../layout.ts"
-import { TimerMessageKeys } from "./storage.ts"
+import { TimerMessageKeys } from "../agenda/timerRows.ts"
+import { LockedMessages, type ServerKeys } from "../layout/layout.ts"
 
 /** Size of a packed versionstamp and a chunk suffix. A record of another size is damaged and is ignored. */
 const RECORD_BYTES = 17

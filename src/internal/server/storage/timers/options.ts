@@ -13,7 +13,7 @@ import { findUnknownOption } from "../../../base/options/unknownOptions.ts"
 import { parseCronExpression, recurrenceOfSource } from "../../../base/recurrence/cronExpression.ts"
 import { fixedInterval, type RecurrenceRule } from "../../../base/recurrence/occurrences.ts"
 import { InvalidOption } from "../../definition/errors/errors.ts"
-import type { TimerRecurrence } from "./storage.ts"
+import type { TimerRecurrence } from "../agenda/timerRows.ts"
 
 /** Maximum length of a timer id in bytes. The id is part of a key. */
 const MAX_ID_BYTES = 256

@@ -12,7 +12,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 import { readAgenda } from "../agenda/access.ts"
 import type { Agenda, AgendaKeys } from "../agenda/agenda.ts"
-import { type StoredTimer, type TimerRow, Timers, toKey, toTimerRow } from "./storage.ts"
+import { type StoredTimer, type TimerRow, Timers, toKey, toTimerRow } from "../agenda/timerRows.ts"
 
 const fromPacked = (timer: StoredTimer): TimerRow => ({ timer, due: timer.due, keys: [] })
 

@@ -4,9 +4,9 @@
  * An open record needs its message or an entry in `OpenRecords`. Any other needs an entry in the expiry index,
  * or it would never be deleted.
  */
-import { expiryKey } from "../../../server/storage/alarmIndex.ts"
 import { QueuedKeys } from "../../../server/storage/idempotency/queuedKeys.ts"
 import { LongReplies, OpenRecords, Records } from "../../../server/storage/idempotency/records.ts"
+import { expiryKey } from "../../../server/storage/rows/alarmIndex.ts"
 import * as Table from "../../../store/table/table.ts"
 import { serverKeysFor } from "../servers/list.ts"
 import { hasKey, rule } from "./rule.ts"

@@ -28,7 +28,7 @@ import { abandonedLease, Heartbeats, leaseNameOf, Leases, readLeases } from "../
 import { Dependents, DependentsIds, hasEnded, ParentData, Parents } from "../../../jobs/storage/parents.ts"
 import { HoldEnds, Holds, readyMarkerKey, WakeEntries } from "../../../jobs/storage/readyKeys.ts"
 import { JobChunks, JobRows, sizeOf, type StoredJobRow } from "../../../jobs/storage/row.ts"
-import { decode as decodeManifest, manifestKey } from "../../../server/storage/manifest.ts"
+import { decode as decodeManifest, manifestKey } from "../../../server/storage/manifest/manifest.ts"
 import { isIntact, type Table } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { printElement } from "../display/tupleSyntax.ts"

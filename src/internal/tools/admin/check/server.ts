@@ -1,8 +1,8 @@
 /**
  * The part of `Admin.tenants.check` that compares the rows of one server with each other. It reads them in a single
  * snapshot, so that a running server does not look damaged. The invariants are defined by the modules that write the
- * rows: `queue/queue.ts`, `server/storage/header.ts`, `server/storage/idempotency/records.ts` and
- * `server/storage/timers/storage.ts`.
+ * rows: `queue/queue.ts`, `server/storage/rows/header.ts`, `server/storage/idempotency/records.ts` and
+ * `server/storage/agenda/timerRows.ts`.
  *
  * A server's *header* row has its lock and, if it is small, its state. Its *agenda* row has its timers, unless they
  * have moved to rows of their own, and its *alarm*, the time at which it must be woken. A *ready marker* tells the
@@ -24,11 +24,11 @@ import { ServerSpace } from "../../../queue/spaces.ts"
 import { History } from "../../../server/features/history/storage.ts"
 import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
 import { Agendas, alarmOf, DAMAGED, EMPTY } from "../../../server/storage/agenda/row.ts"
-import { alarmKey, EXPIRY_ALARM, expiryKey } from "../../../server/storage/alarmIndex.ts"
-import * as Header from "../../../server/storage/header.ts"
-import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
-import { loadResumably } from "../../../server/storage/state.ts"
-import { Timers } from "../../../server/storage/timers/storage.ts"
+import { Timers } from "../../../server/storage/agenda/timerRows.ts"
+import { type Address, Headers, LockedMessages } from "../../../server/storage/layout/layout.ts"
+import { alarmKey, EXPIRY_ALARM, expiryKey } from "../../../server/storage/rows/alarmIndex.ts"
+import * as Header from "../../../server/storage/rows/header.ts"
+import { loadResumably } from "../../../server/storage/state/state.ts"
 import * as Key from "../../../store/table/key.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"

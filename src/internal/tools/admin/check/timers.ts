@@ -5,11 +5,11 @@
  */
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { TimerCount, TimerIds, TimerMessageKeys, Timers, toTimerRow } from "../../../server/storage/timers/storage.ts"
+import { TimerCount, TimerIds, TimerMessageKeys, Timers, toTimerRow } from "../../../server/storage/agenda/timerRows.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
-/** Checks the layout described in `server/storage/timers/storage.ts`. */
+/** Checks the layout described in `server/storage/agenda/timerRows.ts`. */
 export const checkTimers = ({ agenda, findings, rowsOf }: ServerSnapshot): void => {
   const ids = new Map(rowsOf(TimerIds).filter(Table.isIntact).map(({ key: [id], value }) => [id, value]))
   const rows = rowsOf(Timers)

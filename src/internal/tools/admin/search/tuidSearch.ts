@@ -15,8 +15,8 @@ import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { getIndexKeys, ReadyMarkers, ServerList } from "../../../queue/readyIndex.ts"
 import { DeadIndex } from "../../../queue/spaces.ts"
-import type { Address } from "../../../server/storage/layout.ts"
-import { LoadFailures } from "../../../server/storage/loadFailure.ts"
+import type { Address } from "../../../server/storage/layout/layout.ts"
+import { LoadFailures } from "../../../server/storage/state/loadFailure.ts"
 import { withAttempt } from "../../../store/transaction/attempt/service.ts"
 
 const MAX_ROWS = 50_000

@@ -7,7 +7,7 @@ import { formatSuggestion, similarNames } from "../../../base/diagnostics/closes
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { findMismatches, type Mismatch } from "../../../base/encoding/schemaDescription.ts"
 import { child, type Mask } from "../../../base/redaction/mask.ts"
-import type { MessageManifest, ServerManifest } from "../../../server/storage/manifest.ts"
+import type { MessageManifest, ServerManifest } from "../../../server/storage/manifest/manifest.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 
 /** Maximum number of mismatches in one error, and maximum length in characters of each path and problem. */

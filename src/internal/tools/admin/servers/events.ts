@@ -10,7 +10,7 @@ import { encodeCursor, type StoredEvent } from "../../../server/features/events/
 import { getEventLogKeys } from "../../../server/features/events/layout.ts"
 import { readLog } from "../../../server/features/events/log.ts"
 import { checkCursor } from "../../../server/features/events/read.ts"
-import type { ServerManifest } from "../../../server/storage/manifest.ts"
+import type { ServerManifest } from "../../../server/storage/manifest/manifest.ts"
 import { decodeDisplayValue, type Display, type Value } from "../display/values.ts"
 import type * as Input from "../operation/input.ts"
 import { readManifest } from "../operation/nameLookup.ts"

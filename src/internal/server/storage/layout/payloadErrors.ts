@@ -1,9 +1,9 @@
 /** The errors for a payload of a message, an action or an event that cannot be stored. */
 import * as Result from "effect/Result"
-import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
-import { atField } from "../../base/diagnostics/location.ts"
-import { type CodecProblem, reportingProblem } from "../../base/encoding/codec.ts"
-import { InvalidPayload, PayloadTooLarge } from "../definition/errors/errors.ts"
+import { VALUE_LIMIT_BYTES } from "../../../../Backend.ts"
+import { atField } from "../../../base/diagnostics/location.ts"
+import { type CodecProblem, reportingProblem } from "../../../base/encoding/codec.ts"
+import { InvalidPayload, PayloadTooLarge } from "../../definition/errors/errors.ts"
 import { type AddressedServer, serverIdentity } from "./layout.ts"
 
 /** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */

@@ -20,9 +20,9 @@ import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exceedsStoreLimits } from "../../../store/transaction/failures/failures.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { Expiries, EXPIRY_ALARM, type ExpiryRow } from "../alarmIndex.ts"
-import { ServerKeys } from "../layout.ts"
-import { readIndexed } from "./records.ts"
+import { readIndexed } from "../idempotency/records.ts"
+import { ServerKeys } from "../layout/layout.ts"
+import { Expiries, EXPIRY_ALARM, type ExpiryRow } from "../rows/alarmIndex.ts"
 
 /** Number of entries that one transaction reads. */
 const ENTRIES_PER_PAGE = 5_000

@@ -3,12 +3,12 @@
  * state, such as one that has terminated. It has no consumer that would delete them later, so they would stay forever.
  */
 import * as Effect from "effect/Effect"
-import * as Tuple from "../../../Tuple.ts"
-import { VERSIONSTAMP_BYTES } from "../../backend/shared/values.ts"
-import { allReads } from "../../base/runtime/eager.ts"
-import type { QueueKeys } from "../../queue/layout.ts"
-import * as Queue from "../../queue/queue.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { VERSIONSTAMP_BYTES } from "../../../backend/shared/values.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import type { QueueKeys } from "../../../queue/layout.ts"
+import * as Queue from "../../../queue/queue.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 
 /** Returns the range of the items that were enqueued up to and including a version of the store. */
 const itemsThrough = (keys: QueueKeys, version: bigint): Tuple.KeyRange => {

@@ -4,10 +4,10 @@
  * can take several attempts (`state.ts`).
  */
 import * as Effect from "effect/Effect"
-import { StateError } from "../../../StateCodec.ts"
-import type { Transaction } from "../../../Transaction.ts"
-import { CurrentAttempt } from "../../store/transaction/attempt/service.ts"
-import type * as StateCodec from "../state/codec.ts"
+import { StateError } from "../../../../StateCodec.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
+import type * as StateCodec from "../../state/codec.ts"
 import type { OutdatedState } from "./state.ts"
 
 /**

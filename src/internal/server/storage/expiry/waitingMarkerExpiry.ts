@@ -7,14 +7,14 @@
  * A call sets that alarm when it is deferred, or when it is a priority call and loses its lock. Other calls do not,
  * because the handling of their message clears the waiting marker.
  * A slow scan sets the alarm for any marker that stays nevertheless (`hosting/reconciler.ts`,
- * `storage/agenda/expiry.ts`).
+ * `storage/expiry/expiry.ts`).
  */
 import * as Effect from "effect/Effect"
 import { mapRead } from "../../../base/runtime/eager.ts"
 import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { type ServerKeys, WaitingMarkers } from "../layout.ts"
-import { ensureExpiryDueBy } from "./access.ts"
+import { ensureExpiryDueBy } from "../agenda/access.ts"
+import { type ServerKeys, WaitingMarkers } from "../layout/layout.ts"
 
 /** The maximum call timeout, plus an hour for clock skew. */
 const LIFETIME_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000

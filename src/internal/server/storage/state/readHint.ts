@@ -5,8 +5,8 @@
  * For example, a small state is inside the header row, and a large one has rows of its own. If the last 16 servers of a
  * definition were small, the next transaction reads only the header.
  */
-import { getOrCreate } from "../../base/collections/getOrCreate.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 
 /** A round trip costs far more than a read beside others, so one server that needs the rows outweighs this many that do not. */
 const READS_PER_ROUND_TRIP = 16

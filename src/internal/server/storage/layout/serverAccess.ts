@@ -4,12 +4,12 @@
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { withAttempt } from "../../store/transaction/attempt/service.ts"
-import { identitiesOf } from "../../store/transaction/operations/identities.ts"
-import type { Definition } from "../definition/model/model.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { withAttempt } from "../../../store/transaction/attempt/service.ts"
+import { identitiesOf } from "../../../store/transaction/operations/identities.ts"
+import type { Definition } from "../../definition/model/model.ts"
 import { ServerKeys } from "./layout.ts"
 import type { Recipient } from "./target.ts"
 

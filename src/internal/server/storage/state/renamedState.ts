@@ -3,19 +3,19 @@
  * (`store/fields/renamedFields.ts`). No handler then runs on that state, so it stays whole until the schema is repaired.
  */
 import * as Effect from "effect/Effect"
-import { StateError } from "../../../StateCodec.ts"
-import { allReads } from "../../base/runtime/eager.ts"
+import { StateError } from "../../../../StateCodec.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import {
   findRenamedField,
   listReplacements,
   mayHaveRenamedField,
   type Past,
   readReleases
-} from "../../store/fields/renamedFields.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import type { Definition } from "../definition/model/model.ts"
-import { Manifests } from "./manifest.ts"
-import { fieldsOfStateMasks, getStateFields, StateReleases } from "./stateFields.ts"
+} from "../../../store/fields/renamedFields.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { Definition } from "../../definition/model/model.ts"
+import { Manifests } from "../manifest/manifest.ts"
+import { fieldsOfStateMasks, getStateFields, StateReleases } from "../manifest/stateFields.ts"
 
 /** Its text names only fields of the schemas, and nothing that is stored, so any caller may see it. */
 export class RenamedStateField extends StateError {}

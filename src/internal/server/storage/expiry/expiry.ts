@@ -37,10 +37,17 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { Definition } from "../../definition/model/model.ts"
 import { getServerMetrics } from "../../definition/telemetry/metrics.ts"
-import { dueMillisOf, Expiries, EXPIRY_ALARM, type ExpiryRow, readEachShard, readNextAlarms } from "../alarmIndex.ts"
+import { ensureExpiryDueBy, openAgenda } from "../agenda/access.ts"
 import { type DueEntry, removeExpired } from "../idempotency/records.ts"
-import { ServerKeys } from "../layout.ts"
-import { ensureExpiryDueBy, openAgenda } from "./access.ts"
+import { ServerKeys } from "../layout/layout.ts"
+import {
+  dueMillisOf,
+  Expiries,
+  EXPIRY_ALARM,
+  type ExpiryRow,
+  readEachShard,
+  readNextAlarms
+} from "../rows/alarmIndex.ts"
 import { nextWaitingMarkerExpiry, sweepWaitingMarkers } from "./waitingMarkerExpiry.ts"
 
 /** Interval at which the index is polled for new entries. A shorter retention reduces it, down to `MIN_DELAY_MILLIS`. */

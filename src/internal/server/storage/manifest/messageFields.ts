@@ -4,14 +4,14 @@
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import { mayOmitFields } from "../../jobs/definition/continuation.ts"
-import { DefinitionSpace } from "../../queue/spaces.ts"
-import { DeclaredFields } from "../../store/fields/declaredFields.ts"
-import { FieldSet } from "../../store/fields/fieldSet.ts"
-import { FIELDS_TABLE, type Receiver } from "../../store/fields/newFields.ts"
-import { releasesTable } from "../../store/fields/renamedFields.ts"
-import * as Table from "../../store/table/table.ts"
-import type { Definition } from "../definition/model/model.ts"
+import { mayOmitFields } from "../../../jobs/definition/continuation.ts"
+import { DefinitionSpace } from "../../../queue/spaces.ts"
+import { DeclaredFields } from "../../../store/fields/declaredFields.ts"
+import { FieldSet } from "../../../store/fields/fieldSet.ts"
+import { FIELDS_TABLE, type Receiver } from "../../../store/fields/newFields.ts"
+import { releasesTable } from "../../../store/fields/renamedFields.ts"
+import * as Table from "../../../store/table/table.ts"
+import type { Definition } from "../../definition/model/model.ts"
 import { Manifests } from "./manifest.ts"
 
 export const MessageFields = Table.make(DefinitionSpace, "fields", FIELDS_TABLE)

@@ -11,14 +11,14 @@
  * for current.
  */
 import * as Result from "effect/Result"
-import { equalsBytes } from "../../../Tuple.ts"
-import * as Bytes from "../../base/encoding/bytes.ts"
-import { unpackZeroCopy } from "../../base/encoding/codec.ts"
-import { MsgpackWriter } from "../../base/encoding/msgpack.ts"
-import { isBytes } from "../../base/platform/realms.ts"
-import { isCount, isTime } from "../../store/table/limits.ts"
-import type { MessageKind } from "../definition/model/model.ts"
-import type { PackedState } from "../state/packedState.ts"
+import { equalsBytes } from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { unpackZeroCopy } from "../../../base/encoding/codec.ts"
+import { MsgpackWriter } from "../../../base/encoding/msgpack.ts"
+import { isBytes } from "../../../base/platform/realms.ts"
+import { isCount, isTime } from "../../../store/table/limits.ts"
+import type { MessageKind } from "../../definition/model/model.ts"
+import type { PackedState } from "../../state/packedState.ts"
 
 const VERSION_BYTES = 22
 
@@ -58,7 +58,7 @@ export interface ServerHeader {
   readonly lock: ServerLock | undefined
   /** The schema version of the stored state. */
   readonly stateVersion: number
-  /** The size of the stored state in bytes (`stateSize.ts`). It is absent until the state is written. */
+  /** The size of the stored state in bytes (`state/stateSize.ts`). It is absent until the state is written. */
   readonly stateSize?: number | undefined
   /** A hash of the id of the transaction attempt that created the server. It is absent until the header is written. */
   readonly incarnation?: number | undefined
@@ -69,7 +69,7 @@ export interface ServerHeader {
   readonly indexes?: ReadonlyArray<string> | undefined
   /** The number of entries that the history keeps. It is absent if the server has no history (`features/history/storage.ts`). */
   readonly historyLength?: number | undefined
-  /** The state, unless it is split into rows of its own (`stateWrite.ts`). */
+  /** The state, unless it is split into rows of its own (`state/stateWrite.ts`). */
   readonly packedState?: PackedState | undefined
   /** Set by `decode` if a later release has appended fields, so that `encode` does not reproduce the stored bytes. */
   readonly hasUnknownFields?: true

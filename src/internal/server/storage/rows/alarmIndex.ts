@@ -3,21 +3,21 @@
  * millions of servers without loading them.
  *
  * - `Alarms` has each hosted server's _alarm_: the time at which its next timer fires.
- * - `Expiries` has the times at which rows must be deleted (`agenda/expiry.ts`). It is a separate index, so that no
+ * - `Expiries` has the times at which rows must be deleted (`expiry/expiry.ts`). It is a separate index, so that no
  *   timer waits behind deletions.
  *
  * Each key begins with a _shard_, a group of servers, so that a host reads only the shards that it runs.
  */
 import * as Array from "effect/Array"
 import * as Effect from "effect/Effect"
-import * as Tuple from "../../../Tuple.ts"
-import { allReads } from "../../base/runtime/eager.ts"
-import { type IndexKeys, type ServerRef, SHARD_COUNT } from "../../queue/readyIndex.ts"
-import { DefinitionSpace } from "../../queue/spaces.ts"
-import * as Key from "../../store/table/key.ts"
-import * as Table from "../../store/table/table.ts"
-import * as Value from "../../store/table/value.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { type IndexKeys, type ServerRef, SHARD_COUNT } from "../../../queue/readyIndex.ts"
+import { DefinitionSpace } from "../../../queue/spaces.ts"
+import * as Key from "../../../store/table/key.ts"
+import * as Table from "../../../store/table/table.ts"
+import * as Value from "../../../store/table/value.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 
 /** An index with fewer entries than this is read with one request, instead of one for each shard. */
 const SMALL_INDEX_ENTRIES = 8

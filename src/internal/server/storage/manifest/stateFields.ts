@@ -1,14 +1,14 @@
 /** The fields that the releases of a definition have declared for its state (`store/fields/renamedFields.ts`). */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import type { Mask } from "../../base/redaction/mask.ts"
-import { DefinitionSpace } from "../../queue/spaces.ts"
-import { DeclaredFields } from "../../store/fields/declaredFields.ts"
-import { FieldSet } from "../../store/fields/fieldSet.ts"
-import { noteRelease, readReleases, releasesTable } from "../../store/fields/renamedFields.ts"
-import * as Table from "../../store/table/table.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import type { Definition } from "../definition/model/model.ts"
+import type { Mask } from "../../../base/redaction/mask.ts"
+import { DefinitionSpace } from "../../../queue/spaces.ts"
+import { DeclaredFields } from "../../../store/fields/declaredFields.ts"
+import { FieldSet } from "../../../store/fields/fieldSet.ts"
+import { noteRelease, readReleases, releasesTable } from "../../../store/fields/renamedFields.ts"
+import * as Table from "../../../store/table/table.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { Definition } from "../../definition/model/model.ts"
 
 export const StateReleases = Table.make(DefinitionSpace, "stateReleases", releasesTable("the state"))
 

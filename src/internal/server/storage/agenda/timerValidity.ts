@@ -14,9 +14,9 @@ import * as Tuple from "../../../../Tuple.ts"
 import type { Envelope } from "../../../queue/envelope.ts"
 import type { QueueTimers } from "../../../queue/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { clearUnusedAgenda, openAgenda } from "../agenda/access.ts"
-import type { AgendaKeys } from "../agenda/agenda.ts"
-import { TimerIds } from "./storage.ts"
+import { clearUnusedAgenda, openAgenda } from "./access.ts"
+import type { AgendaKeys } from "./agenda.ts"
+import { TimerIds } from "./timerRows.ts"
 
 /**
  * Returns whether a timer's message is still valid, which means that the timer has not been set again or cancelled
