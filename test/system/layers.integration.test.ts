@@ -26,11 +26,15 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
   ["internal/tools/dashboard/page/a.tsx", `import { B } from "./views/b.tsx"; const A = () => <B />`, "no-cycles"],
   ["internal/tools/dashboard/page/views/b.tsx", `import { A } from "../a.tsx"; const B = () => <A />`],
   ["internal/tools/self.ts", `import "effect-dgen/Jobs"`, "no-self-import"],
-  ["internal/server/definition/a.ts", `import type { A } from "../state/a.ts"`, "server-definition-imports-downward"],
-  ["internal/server/state/a.ts", `import type { A } from "../storage/a.ts"`, "server-state-imports-downward"],
   [
-    "internal/server/storage/a.ts",
-    `import type { A } from "../features/events/a.ts"`,
+    "internal/server/definition/types/a.ts",
+    `import type { A } from "../../state/a.ts"`,
+    "server-definition-imports-downward"
+  ],
+  ["internal/server/state/a.ts", `import type { A } from "../storage/layout/a.ts"`, "server-state-imports-downward"],
+  [
+    "internal/server/storage/layout/a.ts",
+    `import type { A } from "../../features/events/a.ts"`,
     "server-storage-imports-downward"
   ],
   [
@@ -49,7 +53,7 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
     "server-extensions-imports-downward"
   ],
   ["internal/server/hosting/a.ts", `import type { A } from "../api/a.ts"`, "server-hosting-imports-downward"],
-  ["internal/server/api/b.ts", `import "../definition/a.ts"`],
+  ["internal/server/api/b.ts", `import "../definition/types/a.ts"`],
   ["internal/server/features/events/b.ts", `import "./a.ts"`],
   [
     "internal/server/features/indexes/writer.ts",
@@ -76,6 +80,13 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
   ],
   ["internal/server/core/direct/a.ts", `import "../consumer/a.ts"`],
   ["internal/server/core/other/a.ts", "", "every-server-core-module-has-a-folder"],
+  ["internal/server/definition/errors/a.ts", `import "../types/a.ts"`, "server-definition-errors-imports-downward"],
+  ["internal/server/definition/a.ts", "", "every-server-definition-module-has-a-folder"],
+  ["internal/server/storage/rows/a.ts", `import "../layout/a.ts"`, "server-storage-rows-imports-downward"],
+  ["internal/server/storage/a.ts", "", "every-server-storage-module-has-a-folder"],
+  ["internal/store/transaction/attempt/a.ts", `import "../retries/a.ts"`, "store-transaction-attempt-imports-downward"],
+  ["internal/store/transaction/retries/a.ts", ""],
+  ["internal/store/transaction/a.ts", "", "every-store-transaction-module-has-a-folder"],
   ["internal/server/a.ts", "", "every-server-module-has-a-folder"],
   ["internal/server/ninth/a.ts", "", "every-server-module-has-a-folder"],
   ["internal/base/platform/a.ts", `import type { A } from "../time/a.ts"`, "base-platform-imports-downward"],

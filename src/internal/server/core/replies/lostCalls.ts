@@ -1,7 +1,7 @@
 /**
- * Sees to it that a server's lost calls of workflows are failed (`storage/rows/openCalls.ts`), or their executions would wait for
- * ever. The process that has ended the server does that at once. In case it crashes first, every process with a worker of
- * workflows also looks for such servers.
+ * Sees to it that a server's lost calls of workflows are failed (`storage/rows/openCalls.ts`), or their executions
+ * would wait for ever. The process that has ended the server does that at once. In case it crashes first, every process
+ * with a worker of workflows also looks for such servers.
  *
  * Owner: the tenant layer.
  */

@@ -1,6 +1,6 @@
 /**
- * Tells the open call of a workflow (`storage/rows/openCalls.ts`) what has become of its message. An execution outlives every
- * process, so its reply goes to its history, and a dead letter only makes it wait.
+ * Tells the open call of a workflow (`storage/rows/openCalls.ts`) what has become of its message. An execution outlives
+ * every process, so its reply goes to its history, and a dead letter only makes it wait.
  */
 import * as Effect from "effect/Effect"
 import { reasonOf } from "../../../queue/deadLetterCause.ts"

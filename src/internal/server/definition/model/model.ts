@@ -1,6 +1,6 @@
 /**
- * The runtime model of a server definition: names, kinds and codecs, with the user's types erased. `declarations/compile.ts` builds
- * it from the user's definition, and the rest of the runtime uses only this model.
+ * The runtime model of a server definition: names, kinds and codecs, with the user's types erased.
+ * `declarations/compile.ts` builds it from the user's definition, and the rest of the runtime uses only this model.
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"

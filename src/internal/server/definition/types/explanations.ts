@@ -90,8 +90,8 @@ type UnknownProperty<Actual, State> = `returns a state with the unknown property
 type StateMistake<Actual, State> = `returns a state ${Mismatch<Actual, State>}: make it match the state schema`
 
 /**
- * Extracts the explanation for a forbidden outcome. Types such as `ReplyNotAllowed` (`outcomes/outcome.ts`) carry it as the name
- * of a property, the only name that contains a space.
+ * Extracts the explanation for a forbidden outcome. Types such as `ReplyNotAllowed` (`outcomes/outcome.ts`) carry it as
+ * the name of a property, the only name that contains a space.
  */
 type Hint<Allowed, Tag> = Allowed extends { readonly _tag: infer Tags }
   ? Tag extends Tags ? keyof Allowed & `${string} ${string}` : never

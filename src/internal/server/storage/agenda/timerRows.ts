@@ -188,7 +188,10 @@ export const remove = (tx: Attempt, keys: Keys, id: string, record: TimerIdRecor
   else TimerIds.of(keys).clear(tx, [id])
 }
 
-/** Forgets the latest message of a repeating timer (`timers/messages.ts`), unless the timer continues as generation `next`. */
+/**
+ * Forgets the latest message of a repeating timer (`timers/messages.ts`), unless the timer continues as generation
+ * `next`.
+ */
 export const untrackMessage = (tx: Attempt, keys: Keys, record: TimerIdRecord | undefined, next?: Uint8Array): void => {
   if (record?.position?.repeats !== true) return
   const continues = next !== undefined && Tuple.equalsBytes(next, record.generation)

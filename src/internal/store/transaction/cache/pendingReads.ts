@@ -23,7 +23,10 @@ export interface ReadingAttempt {
   readListeners: Set<() => void> | undefined
   /** Keeps the body within the time slices, if it can run the application's code. */
   timeSlices: AttemptSlices | undefined
-  /** Called when a read misses the cache. It may return a prefetch (`reads/lookAhead.ts`), for which the read waits first. */
+  /**
+   * Called when a read misses the cache. It may return a prefetch (`reads/lookAhead.ts`), for which the read waits
+   * first.
+   */
   onMiss: (() => Effect.Effect<unknown> | undefined) | undefined
 }
 

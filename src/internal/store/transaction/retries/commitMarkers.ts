@@ -129,7 +129,8 @@ interface ProcessRecordRow {
 
 /**
  * Where commit markers are stored. A marker is created only after the layer's recovery, which may have to create the
- * tenant again (`recovery/recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is removed.
+ * tenant again (`recovery/recovery.ts`). `recordRefusal` starts a recovery, when the store reports that the tenant is
+ * removed.
  */
 interface CommitMarkerStore {
   readonly backend: Keyspace["backend"]

@@ -117,8 +117,8 @@ const recordUnknownCommit = <A, E>(state: TransactionState<A, E>, error: Backend
 }
 
 /**
- * Returns whether an error says that the tenant is removed or has another format. `recovery/recovery.ts` decides whether that is
- * final, because it can create a tenant again that the store has lost.
+ * Returns whether an error says that the tenant is removed or has another format. `recovery/recovery.ts` decides
+ * whether that is final, because it can create a tenant again that the store has lost.
  */
 const needsRecovery = ({ recovery }: TransactionTarget, error: BackendError): boolean => {
   if (recovery === undefined) return false
