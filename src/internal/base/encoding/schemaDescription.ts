@@ -6,6 +6,7 @@
  * its result cannot be stored if the schema has a custom filter. This module keeps the transformations that Effect
  * exports, and omits application code and annotations. An omission can only make the description more permissive.
  */
+import * as Equal from "effect/Equal"
 import { memoize } from "effect/Function"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
@@ -48,19 +49,36 @@ const TRANSFORMATIONS = new Map<string, Transformation>([
 const TRANSFORMATION_ID = "effect-dgen/Transformation"
 
 /**
+ * Further filters for the texts from which values are decoded. A key is the name of a stored transformation, such as
+ * "DateFromString", or the id of a declared type whose JSON form is a string, such as "effect/schema/Date".
+ */
+export type TextFilters = ReadonlyMap<string, SchemaAST.Filter<string>>
+
+/**
  * A _reviver_ rebuilds a filter or a declared type from its stored id. Only `reviveSchema` refers to the revivers, so
  * the bundle of a program that only describes schemas omits them.
  */
-const REVIVERS = [
+const makeRevivers = (filters: TextFilters): ReadonlyArray<SchemaRepresentation.AnyReviver> => [
   SchemaRepresentation.makeReviverDeclaration(
     TRANSFORMATION_ID,
     Schema.Literals([...TRANSFORMATIONS.keys()]),
-    ({ payload, typeParameters: [from, to] }) => Schema.decodeTo(to!, TRANSFORMATIONS.get(payload)!)(from!)
+    ({ payload, typeParameters: [from, to] }) => {
+      const filter = filters.get(payload)
+      // `to` can be a declared type with a text filter, but it gets the decoded value.
+      const into = payload === JSON_STRING || payload === "passthrough" ? to! : Schema.toType(to!)
+      return Schema.decodeTo(into, TRANSFORMATIONS.get(payload)!)(filter ? (from as AnySchema).check(filter) : from!)
+    }
   ),
-  ...Object.values<unknown>(SchemaRepresentation).filter((value): value is SchemaRepresentation.AnyReviver =>
-    Predicate.hasProperty(value, "revive")
-  )
+  ...Object.values<unknown>(SchemaRepresentation).filter(isReviver).map((reviver) => {
+    const filter = filters.get(reviver.id)
+    if (filter === undefined) return reviver
+    const revive = (input: any) =>
+      Schema.decodeTo(Schema.toCodecJson(reviver.revive(input) as AnySchema))(Schema.String.check(filter) as AnySchema)
+    return { ...reviver, revive } as SchemaRepresentation.AnyReviver
+  })
 ]
+
+const isReviver = (value: unknown): value is SchemaRepresentation.AnyReviver => Predicate.hasProperty(value, "revive")
 
 /** Effect has a reviver for each of its own filters and declared types. */
 const hasReviver = (representation: { readonly id: string } | undefined): boolean =>
@@ -223,10 +241,10 @@ export const descriptionChecksum = (description: Uint8Array | undefined): number
   description && crc32(description)
 
 /** Rebuilds a schema. Throws if the description is corrupt or was written by a newer version of Effect. */
-export const reviveSchema = (description: Uint8Array): AnySchema => {
+export const reviveSchema = (description: Uint8Array, filters: TextFilters = new Map()): AnySchema => {
   const json = inflateRawSync(description, { maxOutputLength: MAX_JSON_BYTES }).toString()
   const document = SchemaRepresentation.fromJson(JSON.parse(json))
-  return SchemaRepresentation.fromRepresentation(document, { revivers: REVIVERS }) as AnySchema
+  return SchemaRepresentation.fromRepresentation(document, { revivers: makeRevivers(filters) }) as AnySchema
 }
 
 /** A validation failure of a value against a description. */
@@ -237,18 +255,36 @@ export interface Mismatch {
 
 const formatIssue = SchemaIssue.makeFormatterStandardSchemaV1()
 
+const decodeJson = (description: Uint8Array, value: unknown, filters?: TextFilters) =>
+  Schema.decodeUnknownResult(Schema.toCodecJson(reviveSchema(description, filters)), {
+    errors: "all",
+    onExcessProperty: "error"
+  })(value)
+
 /**
- * Validates a JSON value and returns all mismatches, including excess properties. Returns `undefined` if the
- * description is corrupt or was written by a newer version of Effect.
+ * Validates a JSON value and returns all mismatches, including excess properties and the texts that `filters` refuse. Returns
+ * `undefined` if the description is corrupt or was written by a newer version of Effect.
  */
-export const findMismatches = (description: Uint8Array, value: unknown): ReadonlyArray<Mismatch> | undefined =>
+export const findMismatches = (
+  description: Uint8Array,
+  value: unknown,
+  filters: TextFilters = new Map()
+): ReadonlyArray<Mismatch> | undefined =>
   tryOr(() => {
-    const schema = reviveSchema(description)
-    const options = { errors: "all", onExcessProperty: "error" } as const
-    const decoded = Schema.decodeUnknownResult(Schema.toCodecJson(schema), options)(value)
-    if (Result.isSuccess(decoded)) return []
-    return formatIssue(decoded.failure.issue).issues.map(({ message, path = [] }) => ({
-      path: path as Mismatch["path"],
-      problem: message
-    }))
+    let refused: SchemaIssue.Issue | undefined
+    const noting = (filter: SchemaAST.Filter<string>) =>
+      new SchemaAST.Filter<string>((...input) => {
+        const issue = filter.run(...input)
+        refused ??= issue
+        return issue
+      }, filter.annotations)
+    const decoded = decodeJson(description, value, new Map([...filters].map(([key, filter]) => [key, noting(filter)])))
+    if (Result.isFailure(decoded)) return toMismatches(decoded.failure.issue)
+    // In a union such as `Date | String`, a later member accepts the refused text. The real schema has no such filter, and may
+    // take the earlier member instead.
+    const isMisread = refused !== undefined && !Equal.equals(decoded, decodeJson(description, value))
+    return isMisread ? toMismatches(refused!) : []
   }, undefined)
+
+const toMismatches = (issue: SchemaIssue.Issue): ReadonlyArray<Mismatch> =>
+  formatIssue(issue).issues.map(({ message, path = [] }) => ({ path: path as Mismatch["path"], problem: message }))

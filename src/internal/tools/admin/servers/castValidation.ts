@@ -9,6 +9,7 @@ import { findMismatches, type Mismatch } from "../../../base/encoding/schemaDesc
 import { child, type Mask } from "../../../base/redaction/mask.ts"
 import type { MessageManifest, ServerManifest } from "../../../server/storage/manifest/manifest.ts"
 import { printElement } from "../display/tupleSyntax.ts"
+import { PAYLOAD_TEXTS } from "./payloadTexts.ts"
 
 /** Maximum number of mismatches in one error, and maximum length in characters of each path and problem. */
 const MAX_MISMATCHES = 5
@@ -53,7 +54,7 @@ export const validatePayload = (
 ): string | undefined => {
   if (!hasPayload) return payload === undefined ? undefined : "it takes no payload"
   if (payload === undefined) return "it takes a payload"
-  const mismatches = description && findMismatches(description, payload)
+  const mismatches = description && findMismatches(description, payload, PAYLOAD_TEXTS)
   if (mismatches === undefined) return NO_DESCRIPTION
   if (mismatches.length === 0) return undefined
   const listed = new Set(mismatches.slice(0, MAX_MISMATCHES).map((mismatch) => formatMismatch(mask, mismatch)))

@@ -7,6 +7,7 @@ import * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../../../base/diagnostics/safeInspection.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { reviveSchema } from "../../../base/encoding/schemaDescription.ts"
+import { PAYLOAD_TEXTS } from "./payloadTexts.ts"
 
 /** A schema can be recursive, so deeper parts are left out. */
 const MAX_DEPTH = 4
@@ -50,6 +51,7 @@ const outline = (ast: SchemaAST.AST, depth: number): string => {
     case "TemplateLiteral":
       return "string"
     case "String":
+      return String(ast.checks?.map(({ annotations }) => annotations?.["outline"]).find(Boolean) ?? "string")
     case "Number":
     case "Boolean":
     case "Null":
@@ -62,6 +64,10 @@ const outline = (ast: SchemaAST.AST, depth: number): string => {
 /** Returns `undefined` if the description cannot be used. */
 export const outlinePayload = (description: Uint8Array): string | undefined =>
   tryOr(
-    () => sanitizeText(outline(SchemaAST.toEncoded(Schema.toCodecJson(reviveSchema(description)).ast), 0), MAX_CHARS),
+    () =>
+      sanitizeText(
+        outline(SchemaAST.toEncoded(Schema.toCodecJson(reviveSchema(description, PAYLOAD_TEXTS)).ast), 0),
+        MAX_CHARS
+      ),
     undefined
   )

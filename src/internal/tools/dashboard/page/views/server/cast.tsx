@@ -1,6 +1,7 @@
 // The dashboard's form with which an operator casts a hand-written message to a server. It offers the casts in the
 // definition's manifest, and shows their fields. It only checks that the payload is JSON, and `servers.cast` validates the rest.
 import { useLayoutEffect, useState } from "preact/hooks"
+import { findJsonLoss } from "../../../../admin/display/typedJson.ts"
 import type { CastReceipt, PayloadOutline, ServerPage } from "../../../queries/server.ts"
 import { queryPath, usePolled } from "../../api.ts"
 import { absoluteTime } from "../../format.ts"
@@ -56,10 +57,13 @@ const Outline = ({ definition, tag }: { readonly definition: string; readonly ta
   )
 }
 
-/** Returns the payload of a text, or why the text is not JSON. */
+/** Returns the payload of a text, or why the text is not JSON or would be misread. */
 const parsePayload = (text: string): { readonly payload?: unknown; readonly problem: string } => {
   try {
-    return { payload: text.trim() === "" ? undefined : JSON.parse(text), problem: "" }
+    if (text.trim() === "") return { problem: "" }
+    const payload: unknown = JSON.parse(text)
+    const loss = findJsonLoss(text)
+    return loss === undefined ? { payload, problem: "" } : { problem: `The payload ${loss}.` }
   } catch (cause) {
     return { problem: cause instanceof Error ? cause.message : String(cause) }
   }
