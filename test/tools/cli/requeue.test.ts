@@ -82,12 +82,17 @@ it.live("the CLI says how many jobs it requeues and how old the oldest is, and t
   })))
 
 it.live(
-  "a warning that reads only a part of the jobs says which of its figures are lower bounds",
+  "a question counts to the end, and only --yes gets a warning with lower bounds",
   () =>
     withCli(Effect.fnUntraced(function*(cli) {
-      yield* kill("acme", 1_001)
-      assert.include(yield* cli("jobs requeue-all deliveries", "n"), "requeues 1,001 jobs. The oldest is at least")
-      assert.include(yield* cli("jobs requeue-all deliveries --prefix acme", "n"), "requeues at least 1,000 jobs")
+      yield* kill("acme", 1_002)
+      for (const command of ["jobs requeue-all deliveries", "jobs requeue-all deliveries --prefix acme"]) {
+        assert.match(yield* cli(command, "n"), /requeues 1,002 jobs\. The oldest is \d/)
+      }
+      assert.match(
+        yield* cli("jobs requeue-all deliveries --yes"),
+        /requeues at least 1,001 jobs\. The oldest is at least .*Requeued 1,002 jobs/s
+      )
     })),
   { tags: ["slow"] }
 )

@@ -153,27 +153,36 @@ const requeueBatch = Effect.fnUntraced(function*(tx: Attempt, name: string, acti
   return batch
 })
 
+/** The dead actions of some servers: those that a requeue takes, in its order, and those of the servers that it skips. */
+export interface RequeuePlan {
+  readonly ordered: ReadonlyArray<DeadAction>
+  readonly skipped: ReadonlyArray<DeadAction>
+}
+
 /**
- * Requeues the dead actions of a definition that have one of `tags`, and returns their number. Without `force`, it skips
- * each server with an action that has been dead too long, whose later actions would otherwise overtake that one.
+ * Passes the dead actions of a definition that have one of `tags` to `visit`, and changes nothing itself. Without `force`, it
+ * skips each server with an action that has been dead too long, whose later actions would otherwise overtake that one.
+ * `onProgress` gets the number of actions that were read.
  */
-export const requeueDead = Effect.fnUntraced(function*(
+export const planRequeue = Effect.fnUntraced(function*(
   name: string,
   tags: ReadonlyArray<string>,
-  { asOf = Infinity, force, onProgress, tuid }: RequeueAllOptions
-): Effect.fn.Return<number, BackendError, Tenant> {
+  { asOf = Infinity, force, onProgress, tuid }: RequeueAllOptions,
+  visit: (plan: RequeuePlan) => Effect.Effect<void, BackendError>
+): Effect.fn.Return<void, BackendError, Tenant> {
   const tenant = yield* CurrentTenant
   const scans = tags.map(startScan)
   const findSlowest = () =>
     scans.filter(({ next }) => next !== undefined).sort((a, b) => a.next!.server < b.next!.server ? -1 : 1)[0]
   let collected: Array<DeadAction> = []
   let passedUpTo: string | undefined = ""
-  let total = 0
-  let skipped = 0
+  let examined = 0
   for (let scan = findSlowest(); scan !== undefined; scan = findSlowest()) {
     const page = yield* runTransaction(tenant, (tx) => readPage(tx, name, scan, tuid))
     collected.push(...page.actions)
     scan.next = page.next
+    examined += page.actions.length
+    onProgress?.(examined)
     // All dead actions of a server are known once every scan has passed that server.
     const reached = findSlowest()?.next!.server
     if (reached === passedUpTo) continue
@@ -183,11 +192,25 @@ export const requeueDead = Effect.fnUntraced(function*(
     collected = collected.filter((action) => !isPassed(action))
 
     const servers = [...Map.groupBy(passed, ({ server }) => server).values()]
-      .filter((actions) => force || !actions.some(({ needsForce }) => needsForce))
-    skipped += passed.length - servers.flat().length
+    const isSkipped = (actions: ReadonlyArray<DeadAction>) => !force && actions.some(({ needsForce }) => needsForce)
     const ordered = servers.flatMap((actions) =>
-      Arr.takeWhile(inRequestOrder(actions), ({ endedAt }) => endedAt <= asOf)
+      isSkipped(actions) ? [] : Arr.takeWhile(inRequestOrder(actions), ({ endedAt }) => endedAt <= asOf)
     )
+    yield* visit({ ordered, skipped: servers.filter(isSkipped).flat() })
+  }
+})
+
+/** Requeues the dead actions that `planRequeue` selects, and returns their number. */
+export const requeueDead = Effect.fnUntraced(function*(
+  name: string,
+  tags: ReadonlyArray<string>,
+  { onProgress, ...selection }: RequeueAllOptions
+): Effect.fn.Return<number, BackendError, Tenant> {
+  const tenant = yield* CurrentTenant
+  let total = 0
+  let skipped = 0
+  const requeuePlanned = Effect.fnUntraced(function*({ ordered, ...plan }: RequeuePlan) {
+    skipped += plan.skipped.length
     for (let done = 0; done < ordered.length;) {
       const actions = ordered.slice(done, done + PAGE_SIZE)
       const { requeued, visited } = yield* runTransaction(tenant, (tx) => {
@@ -199,7 +222,8 @@ export const requeueDead = Effect.fnUntraced(function*(
       total += requeued
       onProgress?.(total)
     }
-  }
+  })
+  yield* planRequeue(name, tags, selection, requeuePlanned)
   if (skipped > 0) {
     yield* warnOfSkipped(
       name,

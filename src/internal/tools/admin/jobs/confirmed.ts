@@ -68,11 +68,3 @@ export const pinJobs = Effect.fnUntraced(function*(models: ReadonlyArray<JobType
 /** Returns whether an `asOf` may leave some of the jobs that are in a state now, so that their number is only an upper bound. */
 export const mayLeaveSome = (models: ReadonlyArray<JobTypeModel>, state: State | undefined, asOf: number | undefined) =>
   asOf === undefined ? Effect.succeed(false) : Effect.map(pinJobs(models, state), (latest) => asOf < latest.asOf)
-
-/** Returns the words before a count that may be too low or too high. */
-export const formatBound = (
-  { isLower, isUpper }: { readonly isLower?: boolean; readonly isUpper: boolean }
-): string => {
-  if (isLower) return isUpper ? "possibly more than " : "at least "
-  return isUpper ? "at most " : ""
-}

@@ -20,12 +20,14 @@ import { wordingOf } from "../display/publish.ts"
 import { command, say, type Text } from "../display/wording.ts"
 import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
+import type { Warning } from "../operation/operation.ts"
 import { refusedByTarget } from "../operation/refusals.ts"
 import { workflowOf } from "../shared/jobTypeNames.ts"
 import { JOB_GUARD, type JobGuard, type JobGuardOptions, requireUnchanged } from "./confirmed.ts"
 import { makeAdminModel } from "./jobTypes.ts"
 import { type Job, onJob, pinOne } from "./oneJob.ts"
-import { warnOfOne } from "./requeueWarning.ts"
+import type { Selection } from "./requeueSurvey.ts"
+import { warnOfActions, warnOfAll, warnOfOne } from "./requeueWarning.ts"
 import { readJobWait } from "./waits.ts"
 
 /**
@@ -45,11 +47,21 @@ export const refuseStartOfActions = (type: Tuple.Element, startsWith: string | u
   )
 
 /** Dead durable actions have their own requeue, which keeps the order of each server's actions. */
+const actionInOrder = (type: Tuple.Element, { prefix, state = "dead" }: Selection) =>
+  state === "dead" && prefix === undefined ? parseActionJobType(type) : undefined
+
 export const requeueAllJobs = (type: Tuple.Element, options: NonNullable<Parameters<typeof Bulk.requeueAll>[1]>) => {
-  const owner = parseActionJobType(type)
-  return owner !== undefined && (options.state ?? "dead") === "dead" && options.prefix === undefined
-    ? requeueDead(owner.name, [owner.tag], options)
+  const action = actionInOrder(type, options)
+  return action !== undefined
+    ? requeueDead(action.name, [action.tag], options)
     : Bulk.requeueAll(makeAdminModel(type), options, outboxRequeueFor(type))
+}
+
+export const warnOfAllJobs = (type: Tuple.Element, selection: Selection): Warning => {
+  const action = actionInOrder(type, selection)
+  return action !== undefined
+    ? warnOfActions(action.name, [action.tag], selection)
+    : warnOfAll(nounOf(type), makeAdminModel(type), selection)
 }
 
 /**

@@ -4,10 +4,11 @@
  *
  * The age counts from when a job was added, because its first attempt may already have used the key.
  */
+import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Number from "effect/Number"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { type JobScope, type JobTypeModel, withJobScope } from "../../../jobs/definition/model.ts"
+import { type JobTypeModel, withJobScope } from "../../../jobs/definition/model.ts"
 import { isDeadTooLong } from "../../../jobs/operations/lateRequeues.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import { countCancelled, hasEndedCancelled } from "../../../jobs/storage/cancelHints.ts"
@@ -17,9 +18,8 @@ import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import { formatDuration, plural } from "../display/format.ts"
 import { command, join, say } from "../display/wording.ts"
-import { nothingSelected, search } from "../operation/operation.ts"
-import { formatBound, mayLeaveSome } from "./confirmed.ts"
-import { formatExamples, type Selection as JobSelection, surveyJobs } from "./survey.ts"
+import { nothingSelected, type Search, search, type Warning } from "../operation/operation.ts"
+import { type RequeueSurvey, type Selection, surveyActionRequeue, surveyRequeue } from "./requeueSurvey.ts"
 
 type Noun = "job" | "durable action"
 
@@ -41,13 +41,9 @@ export const warnOfOne = (noun: Noun, row: StoredJobRow, nowMillis: number): str
     }`
     : undefined
 
-interface Selection extends JobSelection {
-  readonly force?: boolean | undefined
-}
-
 /**
- * Reads a page of the selected jobs, and returns the ages of those that a requeue takes, and the number that it skips
- * because they have been dead too long. Without a filter on ids, the page has the jobs that ended first.
+ * Reads a page of the selected jobs, and sorts them by why a requeue skips them.
+ * Without a filter on ids, the page has the jobs that ended first.
  */
 const readSample = Effect.fnUntraced(function*(model: JobTypeModel, selection: Selection, limit: number) {
   const { force, prefix, startsWith, state = "dead" } = selection
@@ -58,7 +54,6 @@ const readSample = Effect.fnUntraced(function*(model: JobTypeModel, selection: S
   const candidates = rows.filter((row) => !hasEndedCancelled(row))
   const hasReadAll = page.cursor === undefined
   return {
-    ages: candidates.filter((row) => !isSkipped(row)).map(({ addedAt }) => tx.timeMillis - addedAt),
     skipped: candidates.filter(isSkipped).length,
     cancelled: rows.length - candidates.length,
     others: page.rows.filter(({ row }) => !hasEndedCancelled(row) && !isSkipped(row)),
@@ -82,9 +77,7 @@ const readSamples = Effect.fnUntraced(function*(noun: Noun, models: ReadonlyArra
   const samples = yield* allReads(models.map((model) => readSample(model, selection, limit)))
   const tooOld = Number.sumAll(samples.map(({ skipped }) => skipped))
   return {
-    ages: samples.flatMap(({ ages }) => ages),
     hasReadAll: samples.every(({ hasReadAll }) => hasReadAll),
-    tooOld,
     samples,
     skipped: describeTooOld(noun, tooOld, samples.every(({ hasAllSkipped }) => hasAllSkipped))
   }
@@ -105,54 +98,50 @@ const countSkippedCancelled = Effect.fnUntraced(function*(
   return describeCancelled(Number.sumAll(counts), isExact)
 })
 
-const formatSkips = (...groups: ReadonlyArray<string | undefined>): string =>
-  groups.map((group) => group === undefined ? "" : ` It skips ${group}.`).join("")
+const formatSkips = (noun: Noun, { isComplete, skipped }: RequeueSurvey): string => {
+  const { cancelled, deadParent, sameServer, tooOld } = skipped
+  const old = describeTooOld(noun, tooOld, isComplete)
+  const groups = [
+    sameServer === 0 ? old : `${old} (${(tooOld + sameServer).toLocaleString("en")} in all)`,
+    describeCancelled(cancelled, isComplete),
+    deadParent === 0 ? undefined : `${plural(deadParent, noun)} whose parent is dead`
+  ]
+  return groups.map((group) => group === undefined ? "" : ` It skips ${group}.`).join("")
+}
 
-const nothingToRequeue = (noun: Noun, skips: string) =>
-  nothingSelected(`Nothing matches, so this requeues 0 ${noun}s.${skips}`)
+/** Returns the sentence about the age of what a requeue takes. */
+export const describeOldest = ({ firstAddedAt, isComplete }: RequeueSurvey): Effect.Effect<string> =>
+  Effect.map(
+    Clock.currentTimeMillis,
+    (now) => `The oldest is ${atLeast(isComplete)}${formatDuration(now - firstAddedAt)} old.`
+  )
 
-const formatWarning = (count: string, ages: ReadonlyArray<number>, hasReadAll: boolean, skips: string): string =>
-  `This requeues ${count}. The oldest is ${atLeast(hasReadAll)}${
-    formatDuration(Math.max(...ages))
-  } old.${skips} ${RISK}`
+const describeSurvey = (noun: Noun) =>
+  Effect.fnUntraced(function*(survey: RequeueSurvey) {
+    const { count, examples, isComplete } = survey
+    const skips = formatSkips(noun, survey)
+    if (count === 0) return nothingSelected(`Nothing matches, so this requeues 0 ${noun}s.${skips}`)
+    const oldest = yield* describeOldest(survey)
+    return `This requeues ${atLeast(isComplete)}${plural(count, noun)}${examples}. ${oldest}${skips} ${RISK}`
+  })
 
-/** The warning for a selection of which the counters and the first page say too little. */
-const searchForAll = (noun: Noun, models: ReadonlyArray<JobTypeModel>, selection: Selection) =>
-  search(Effect.fnUntraced(function*(onProgress) {
-    const whySkipped = (jobScope: JobScope, row: StoredJobRow) => {
-      if (hasEndedCancelled(row)) return "cancelled"
-      return !selection.force && isDeadTooLong(jobScope, row) ? "tooOld" : undefined
-    }
-    const survey = yield* surveyJobs(models, selection, whySkipped, onProgress)
-    const { hasReadAll, jobs, skipped } = survey
-    const tooOld = skipped.get("tooOld") ?? 0
-    const skips = formatSkips(
-      describeTooOld(noun, tooOld, hasReadAll),
-      describeCancelled(skipped.get("cancelled") ?? 0, hasReadAll)
-    )
-    if (jobs.length === 0) return nothingToRequeue(noun, skips)
-    const bound = formatBound({ isLower: !hasReadAll, isUpper: noun === "durable action" && tooOld > 0 })
-    const count = `${bound}${plural(jobs.length, noun)}${formatExamples(survey, selection)}`
-    return formatWarning(count, jobs.map(({ ageMillis }) => ageMillis), hasReadAll, skips)
-  }))
+/** The warning for the dead durable actions of a definition that have one of `tags`. */
+export const warnOfActions = (
+  definition: string,
+  tags: ReadonlyArray<string>,
+  { asOf, force }: Pick<Selection, "asOf" | "force">
+): Search =>
+  search((onProgress) =>
+    Effect.flatMap(surveyActionRequeue(definition, tags, { asOf, force, onProgress }), describeSurvey("durable action"))
+  )
 
-export const warnOfAll = Effect.fnUntraced(function*(
-  noun: Noun,
-  models: ReadonlyArray<JobTypeModel>,
-  selection: Selection
-) {
-  const { state = "dead" } = selection
-  // The requeue itself refuses the other states.
+/** Returns no warning for a state that has not ended, which the requeue itself refuses. */
+export const warnOfAll = (noun: Noun, model: JobTypeModel, { state = "dead", ...filters }: Selection): Warning => {
   if (!hasEnded(state)) return undefined
-  if (Listing.filtersIds(selection)) return searchForAll(noun, models, { ...selection, state })
-  const { ages, hasReadAll, samples, skipped, tooOld } = yield* readSamples(noun, models, selection)
-  if (ages.length === 0 && !hasReadAll) return searchForAll(noun, models, { ...selection, state })
-  const skips = formatSkips(skipped, yield* countSkippedCancelled(models, samples, selection))
-  if (ages.length === 0) return nothingToRequeue(noun, skips)
-  const count = Number.sumAll((yield* allReads(models.map(Listing.counts))).map((counts) => counts[state])) - tooOld
-  const isUpper = (noun === "durable action" && tooOld > 0) || (yield* mayLeaveSome(models, state, selection.asOf))
-  return formatWarning(`${formatBound({ isUpper })}${plural(count, noun)}`, ages, hasReadAll, skips)
-})
+  return search((onProgress, isBrief) =>
+    Effect.flatMap(surveyRequeue(model, { ...filters, state }, onProgress, isBrief), describeSurvey(noun))
+  )
+}
 
 /** Says which jobs a `requeueAll` has left, and why. */
 export const describeSkipped = Effect.fnUntraced(function*(

@@ -1,78 +1,58 @@
 /**
- * Counts the jobs of a selection that has no counter, for the question before a bulk operation. The matching jobs can follow
- * any number of others, so the count reads as many pages as it needs, each in its own transaction.
+ * Reads the jobs of a selection, for the question before a bulk operation. No counter says how many of them match a filter, or
+ * will be skipped. So a survey reads as many pages as it needs, each in its own transaction.
  */
 import * as Effect from "effect/Effect"
+import type * as Stream from "effect/Stream"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Tenant } from "../../../../Tenant.ts"
 import type * as Tuple from "../../../../Tuple.ts"
-import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import { type JobScope, type JobTypeModel, withJobScope } from "../../../jobs/definition/model.ts"
 import { selectedSince } from "../../../jobs/operations/bulk.ts"
-import { type ListOptions, PAGE_LIMIT, readPage } from "../../../jobs/operations/list.ts"
+import { filtersIds, idRange, type ListOptions, PAGE_LIMIT, readPage } from "../../../jobs/operations/list.ts"
 import type { StoredJobRow } from "../../../jobs/storage/row.ts"
-import { printElement } from "../display/tupleSyntax.ts"
-import { MAX_COUNT } from "../operation/counts.ts"
-import { adaptively } from "../operation/scan.ts"
-
-/** A count that has found a job ends after this many rows, or at `MAX_COUNT` jobs. */
-const MAX_EXAMINED = 100_000
-
-const MAX_ID_CHARS = 100
+import type { InvalidOption } from "../operation/errors.ts"
+import { Examples } from "../operation/examples.ts"
+import { examineAll } from "../operation/scan.ts"
 
 export interface Selection extends Pick<ListOptions, "prefix" | "startsWith" | "state"> {
   readonly asOf?: number | undefined
 }
 
-export interface Survey<Reason> {
-  /** The jobs that the operation would change. */
-  readonly jobs: ReadonlyArray<{ readonly id: Tuple.Element; readonly ageMillis: number }>
-  /** The numbers of the selected jobs that it would skip. */
-  readonly skipped: ReadonlyMap<Reason, number>
-  /** Whether all rows were read. Otherwise there is at least one job, and there can be more. */
-  readonly hasReadAll: boolean
-}
+/** Returns whether a selection has a job of its own type. */
+export const isSelected = (
+  { keys }: JobScope,
+  { asOf = Infinity, state, ...ids }: Selection,
+  id: Tuple.Element,
+  row: StoredJobRow
+): boolean =>
+  (state ?? row.state) === row.state && selectedSince(row, state !== undefined) <= asOf &&
+  (!filtersIds(ids) || Ranges.inSubtree(keys.job(id), idRange(keys, ids).begin))
 
-/** `whySkipped` returns `undefined` for a job that the operation would change. */
-export const surveyJobs = Effect.fnUntraced(function*<Reason extends string>(
-  models: ReadonlyArray<JobTypeModel>,
-  { asOf = Infinity, prefix, startsWith, state }: Selection,
-  whySkipped: (jobScope: JobScope, row: StoredJobRow) => Reason | undefined,
+/** Streams what `inspect` returns for each selected job. It runs in the transaction of the job's page, which can be repeated. */
+export const surveyJobs = <A>(
+  model: JobTypeModel,
+  selection: Selection,
+  inspect: (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<A>,
   onProgress: (examined: number) => void
-) {
-  const jobs: Array<Survey<Reason>["jobs"][number]> = []
-  const skipped = new Map<Reason, number>()
-  let examined = 0
-  for (const model of models) {
-    const readJobs = Effect.fnUntraced(function*(limit: number, start: string | undefined) {
-      const jobScope = yield* withJobScope(model, Effect.succeed)
-      const { cursor, rows, scanned } = yield* readPage(model, { prefix, startsWith, state, limit, cursor: start })
-      const items = rows.filter(({ row }) => selectedSince(row, state !== undefined) <= asOf).map(({ id, row }) => (
-        { id, ageMillis: jobScope.tx.timeMillis - row.addedAt, reason: whySkipped(jobScope, row) }
-      ))
-      return { items, cursor, scanned }
-    })
-    const read = adaptively(PAGE_LIMIT, readJobs)
-    let cursor: string | undefined
-    do {
-      if (jobs.length >= (examined < MAX_EXAMINED ? MAX_COUNT : 1)) return { jobs, skipped, hasReadAll: false }
-      const page = yield* read(PAGE_LIMIT, cursor, Infinity)
-      for (const { reason, ...job } of page.items) {
-        if (reason === undefined) jobs.push(job)
-        else skipped.set(reason, (skipped.get(reason) ?? 0) + 1)
-      }
-      onProgress(examined += page.scanned ?? 0)
-      cursor = page.cursor
-    } while (cursor !== undefined)
-  }
-  return { jobs, skipped, hasReadAll: true }
-})
+): Stream.Stream<A, InvalidOption | BackendError, Tenant> => {
+  const { prefix, startsWith, state } = selection
+  const readJobs = Effect.fnUntraced(function*(limit: number, start: string | undefined) {
+    const jobScope = yield* withJobScope(model, Effect.succeed)
+    const { cursor, rows, scanned } = yield* readPage(model, { prefix, startsWith, state, limit, cursor: start })
+    const selected = rows.filter(({ id, row }) => isSelected(jobScope, selection, id, row))
+    return { items: yield* allReads(selected.map(({ id, row }) => inspect(jobScope, id, row))), cursor, scanned }
+  })
+  return examineAll(PAGE_LIMIT, readJobs, onProgress)
+}
 
 /**
- * Names the first, the middle and the last job that the start of a string has selected. `acme` also matches `acme2`, and the
- * ids are in order, so such a job is likely to be among these.
+ * Only the start of a string can select another customer's jobs, so only it gets examples. They are grouped by the character
+ * after that start, such as the "-" of `acme-1` and the "2" of `acme2-1`.
  */
-export const formatExamples = ({ jobs }: Survey<unknown>, { startsWith }: Selection): string => {
-  if (startsWith === undefined || jobs.length === 0) return ""
-  const examples = new Set([jobs[0]!, jobs[Math.floor(jobs.length / 2)]!, jobs.at(-1)!])
-  const ids = Array.from(examples, ({ id }) => sanitizeText(printElement(id), MAX_ID_CHARS))
-  return `, such as ${new Intl.ListFormat("en").format(ids)}`
-}
+export const makeExamples = ({ prefix = [], startsWith }: Selection): Examples | undefined =>
+  startsWith === undefined
+    ? undefined
+    : new Examples((id) => String(Array.isArray(id) ? id[prefix.length] : id).charAt(startsWith.length))

@@ -127,3 +127,17 @@ export const streamRows = <Row, E>(source: PageSource<Row, E>, limit: number, st
         ({ cursor, items }) => [items, Option.fromUndefinedOr(cursor)] as const
       )
   )
+
+/** Streams all rows, in pages of at most `max`, and passes the number of entries that it has read so far to `onProgress`. */
+export const examineAll = <Row, E>(
+  max: number,
+  read: PageReader<Row, E>,
+  onProgress: (examined: number) => void
+): Stream.Stream<Row, E | BackendError, Tenant> =>
+  Stream.suspend(() => {
+    const source = adaptively(max, read)
+    let examined = 0
+    const count = ({ items, scanned = items.length }: Page<Row> & { readonly scanned?: number }) =>
+      Effect.sync(() => onProgress(examined += scanned))
+    return streamRows((...bounds) => Effect.tap(source(...bounds), count), max)
+  })

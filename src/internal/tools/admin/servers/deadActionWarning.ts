@@ -2,18 +2,19 @@
  * What an operator reads before and after requeuing all dead durable actions of one server. The counters of a job type cover all
  * servers, so these texts come from the server's own actions.
  */
-import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import { MAX_SORTED_ACTIONS } from "../../../server/features/outbox/admin.ts"
 import { readDeadOfServer } from "../../../server/features/outbox/requeue.ts"
+import { readStoredTags } from "../../../server/features/outbox/storage.ts"
 import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
-import { formatDuration, plural } from "../display/format.ts"
+import { plural } from "../display/format.ts"
 import { formatAddress } from "../display/tupleSyntax.ts"
 import { command, say } from "../display/wording.ts"
-import { RISK } from "../jobs/requeueWarning.ts"
+import { surveyActionRequeue } from "../jobs/requeueSurvey.ts"
+import { describeOldest, RISK } from "../jobs/requeueWarning.ts"
 import type * as Input from "../operation/input.ts"
 import { requireServer } from "../operation/nameLookup.ts"
-import { nothingSelected } from "../operation/operation.ts"
+import { nothingSelected, search } from "../operation/operation.ts"
 
 interface Selection extends Input.Server {
   readonly force: boolean
@@ -33,17 +34,21 @@ const readDead = Effect.fnUntraced(function*({ definition, force, tuid }: Select
 })
 
 export const warnOfServer = Effect.fnUntraced(function*(selection: Selection) {
-  const { asOf = Infinity, definition, tuid } = selection
+  const { definition, tuid } = selection
   const tx = yield* CurrentAttempt
   yield* requireServer(tx, { name: definition, tuid })
-  const { actions, atLeast, isSkipped } = yield* readDead(selection)
+  const tags = yield* readStoredTags(tx, definition)
   const name = formatAddress(definition, tuid)
-  if (isSkipped) return `This requeues none of the dead durable actions of ${name}, because ${TOO_OLD}.`
-  const selected = Arr.takeWhile(actions, ({ endedAt }) => endedAt <= asOf)
-  if (selected.length === 0) return nothingSelected(`Nothing matches, so this requeues 0 durable actions of ${name}.`)
-  const age = formatDuration(tx.timeMillis - Math.min(...selected.map(({ addedAt }) => addedAt)))
-  return `This requeues ${atLeast}${plural(selected.length, "durable action")} of ${name}, in the order of their ` +
-    `requests. The oldest is ${atLeast}${age} old. ${RISK}`
+  return search(Effect.fnUntraced(function*(onProgress) {
+    const survey = yield* surveyActionRequeue(definition, tags, { ...selection, onProgress })
+    const { count, skipped } = survey
+    if (skipped.tooOld > 0) return `This requeues none of the dead durable actions of ${name}, because ${TOO_OLD}.`
+    if (count === 0) return nothingSelected(`Nothing matches, so this requeues 0 durable actions of ${name}.`)
+    const oldest = yield* describeOldest(survey)
+    return `This requeues ${
+      plural(count, "durable action")
+    } of ${name}, in the order of their requests. ${oldest} ${RISK}`
+  }))
 })
 
 /** Says which of the server's actions a requeue has left, and why. */

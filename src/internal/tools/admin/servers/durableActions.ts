@@ -17,22 +17,31 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
-import { PAGE_LIMIT } from "../../../jobs/operations/list.ts"
+import { withJobScope } from "../../../jobs/definition/model.ts"
+import { countStates, PAGE_LIMIT } from "../../../jobs/operations/list.ts"
 import type { RequeueOptions } from "../../../jobs/operations/operations.ts"
+import { countCancelled } from "../../../jobs/storage/cancelHints.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import * as OutboxAdmin from "../../../server/features/outbox/admin.ts"
 import { readJobScopes } from "../../../server/features/outbox/purge.ts"
-import { actionJobType } from "../../../server/features/outbox/storage.ts"
+import { actionJobType, readStoredTags } from "../../../server/features/outbox/storage.ts"
 import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/attempt/service.ts"
 import { summarizeError } from "../display/errorSummary.ts"
 import { plural } from "../display/format.ts"
-import { type ElementRow, formatAddress, toElementRow, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import {
+  type ElementRow,
+  formatAddress,
+  printElement,
+  toElementRow,
+  toTuidRow,
+  type Tuid
+} from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type ReadOptions, type Value } from "../display/values.ts"
-import { formatBound, mayLeaveSome, pinJobs } from "../jobs/confirmed.ts"
+import { mayLeaveSome, pinJobs } from "../jobs/confirmed.ts"
 import { force } from "../jobs/requeue.ts"
-import { describeSkipped, warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
+import { describeSkipped, warnOfActions, warnOfOne } from "../jobs/requeueWarning.ts"
 import { stateFilter } from "../jobs/selection.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
@@ -158,6 +167,16 @@ const readModels = (definition: string) =>
 const pinDead = ({ definition }: { readonly definition: string }) =>
   Effect.flatMap(readModels(definition), (models) => pinJobs(models, "dead"))
 
+/** A cancelled action is stored as a dead one, and is removed with them. `dead` therefore includes the `cancelled`. */
+const countRemovable = Effect.fnUntraced(function*(definition: string) {
+  const sums = { dead: 0, cancelled: 0 }
+  for (const model of yield* Effect.andThen(requireName(definition), readModels(definition))) {
+    sums.dead += (yield* countStates(model)).dead
+    sums.cancelled += yield* withJobScope(model, countCancelled)
+  }
+  return sums
+})
+
 const DEFINITION = [["definition", Input.definition]] as const
 
 /** The dashboard changes a single action through the action's job. */
@@ -204,7 +223,7 @@ export const durableActionOperations = {
     warn: Effect.fnUntraced(function*({ asOf, definition, force, tuid }) {
       yield* requireName(definition)
       if (tuid !== undefined) return yield* warnOfServer({ asOf, definition, force, tuid })
-      return yield* warnOfAll("durable action", yield* readModels(definition), { asOf, force })
+      return warnOfActions(definition, yield* withAttempt((tx) => readStoredTags(tx, definition)), { asOf, force })
     }),
     run: ({ definition, force, ...options }) =>
       Effect.andThen(requireTarget(definition, options.tuid), OutboxAdmin.requeueAll(definition, { force }, options)),
@@ -220,7 +239,12 @@ export const durableActionOperations = {
   remove: Operation.mutation("durableActions.remove", {
     ...onOne,
     description: "Permanently remove a dead durable action",
-    confirm: ({ definition, id }) => `Permanently remove the durable action ${id} of ${definition}?`,
+    confirm: Effect.fnUntraced(function*({ definition, id }) {
+      yield* requireName(definition)
+      const { row: { requester }, tag } = yield* OutboxAdmin.findDeadAction(definition, id)
+      const server = requester === undefined ? definition : formatAddress(definition, requester)
+      return `It is ${printElement(tag)} of ${server}. Permanently remove the durable action ${id} of ${definition}?`
+    }),
     run: ({ definition, id }) => Effect.andThen(requireName(definition), OutboxAdmin.remove(definition, id)),
     report: (_, { id }) => `Removed the durable action ${id}.`
   }),
@@ -236,14 +260,13 @@ export const durableActionOperations = {
     ownsTransactions: true,
     pin: pinDead,
     warn: Effect.fnUntraced(function*({ definition }) {
-      const { dead } = yield* Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
-      return dead > 0
-        ? undefined
-        : Operation.nothingSelected(`${sanitizeText(definition)} has no dead durable actions.`)
+      const { cancelled, dead } = yield* countRemovable(definition)
+      if (dead === 0) return Operation.nothingSelected(`${sanitizeText(definition)} has no dead durable actions.`)
+      return cancelled === 0 ? undefined : `The dead actions include ${plural(cancelled, "cancelled action")}.`
     }),
     confirm: Effect.fnUntraced(function*({ asOf, definition, limit = Infinity }) {
-      const { dead } = yield* Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
-      const bound = formatBound({ isUpper: yield* mayLeaveSome(yield* readModels(definition), "dead", asOf) })
+      const { dead } = yield* countRemovable(definition)
+      const bound = (yield* mayLeaveSome(yield* readModels(definition), "dead", asOf)) ? "at most " : ""
       return `Permanently remove ${bound}${plural(Math.min(dead, limit), "dead durable action")} of ${definition}?`
     }),
     run: ({ definition, limit, ...options }) =>

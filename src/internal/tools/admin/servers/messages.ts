@@ -7,16 +7,19 @@ import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { tryDecode } from "../../../queue/envelope.ts"
 import * as Messages from "../../../server/api/messageAdmin.ts"
 import { ServerKeys } from "../../../server/storage/layout/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import { dieIfAborted } from "../../../store/transaction/failures/failures.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
+import { join } from "../display/wording.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { readManifest, requireServer } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
+import { describeMessage } from "./whichMessage.ts"
 
 type MessageOperation<A> = (
   definition: string,
@@ -69,6 +72,16 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
 
 const retry = onMessage(Messages.retryMessage)
 
+/** Says which message leaves the queue, and what that does to its handler and its caller. */
+const warnOfMessage = Effect.fnUntraced(function*(input: Message) {
+  const { item, message } = yield* onMessage((_tx, _keys, found) => Effect.succeed(found))(input)
+  return String(join([
+    yield* describeMessage(input, message),
+    item === undefined && "Its locked handler has started and will be interrupted, which undoes no side effect.",
+    tryDecode(message)?.caller !== undefined && "If its caller is still waiting, the call fails."
+  ]))
+})
+
 export const messageOperations = {
   retry: Operation.mutation("messages.retry", {
     arguments: message,
@@ -82,12 +95,14 @@ export const messageOperations = {
   deadLetter: Operation.mutation("messages.deadLetter", {
     arguments: message,
     description: "Move a queued message to the dead letters",
+    warn: warnOfMessage,
     run: onMessage(Messages.deadLetterMessage),
     report: (_, { definition, tuid }) => `Dead-lettered a message of ${formatAddress(definition, tuid)}.`
   }),
   remove: Operation.mutation("messages.remove", {
     arguments: message,
     description: "Permanently remove a queued message",
+    warn: warnOfMessage,
     confirm: ({ definition, id, tuid }) => `Permanently remove message ${id} of ${formatAddress(definition, tuid)}?`,
     run: onMessage(Messages.removeMessage),
     report: (_, { definition, tuid }) => `Deleted a message of ${formatAddress(definition, tuid)}.`

@@ -385,7 +385,8 @@ export const projectionOperations = {
     arguments: projection,
     description: "Restart a projection at the oldest retained event",
     options: { force: Input.flag("Reset it even if retention has deleted events that it has consumed") },
-    confirm: ({ definition, name }) =>
+    confirm: ({ definition, force, name }) =>
+      `The data that it has derived so far is not deleted.${force ? " Expired events are not delivered again." : ""} ` +
       `Reset the projection ${name} of ${definition}, and deliver every retained event again?`,
     run: reset,
     report: (_, input) => `Reset the ${nameOf(input)}.`

@@ -106,8 +106,8 @@ const printList = Effect.fnUntraced(
       bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
     } while (cursor !== undefined && shown < limit)
     yield* bar.end
-    const isEmpty = shown === 0 && input.cursor === undefined
-    if (isEmpty && list.emptyNote !== undefined) yield* writeNote(list.emptyNote)
+    const emptyNote = shown === 0 && input.cursor === undefined ? list.emptyNote?.(input) : undefined
+    if (emptyNote !== undefined) yield* writeNote(emptyNote)
     if (json) return yield* writeJson({ scanned, cursor: cursor ?? null })
     const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
     yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
@@ -136,7 +136,7 @@ const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, given
     return { input, warning, question: Effect.isEffect(question) ? yield* question : question }
   }))
   if (question !== undefined && mutation.ownsTransactions !== true) yield* tryMutation(mutation, input)
-  const warning = yield* withProgress((bar) => Operation.completeWarning(begun, bar.show))
+  const warning = yield* withProgress((bar) => Operation.completeWarning(begun, bar.show, yes))
   const asks = question !== undefined || (warning !== undefined && canDecline)
   if (asks && typeof warning === "object") return { nothing: warning }
   if (warning !== undefined) yield* writeNote(typeof warning === "object" ? warning.text : warning)

@@ -3,6 +3,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
+import { CASE_SENSITIVE } from "../../admin/display/noMatches.ts"
 import { formatMixedVersions } from "../../admin/display/status.ts"
 import { printElement } from "../../admin/display/tupleSyntax.ts"
 import { mostUrgentFirst } from "../../admin/display/urgency.ts"
@@ -70,7 +71,7 @@ const search = view(
       return yield* new NotFound({
         message: `no id of a server, job or execution, and no stored idempotency key, starts with ${
           JSON.stringify(text)
-        }`
+        }. ${CASE_SENSITIVE}`
       })
     }
     for (const item of items) {

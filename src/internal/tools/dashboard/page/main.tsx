@@ -15,6 +15,7 @@ import { routeUrl, useRoute } from "./route.ts"
 import { signIn } from "./session.ts"
 import { type View, VIEWS } from "./views.ts"
 import { SearchBox } from "./views/search.tsx"
+import { CastOutcomes } from "./views/server/castOutcomes.tsx"
 
 /** Polling interval of the user's session and permissions, in milliseconds. */
 const ABOUT_POLL_MILLIS = 30_000
@@ -62,6 +63,7 @@ const App = () => {
           : (
             <WithPauseBanner tenant={data.tenant.join(" / ")}>
               <Notice />
+              <CastOutcomes />
               <view.component route={route} />
             </WithPauseBanner>
           )}

@@ -22,6 +22,8 @@ export const MutationButton = <const Body extends MutationBody>(
     /** The object of the verb, for screen readers, if the page has several such buttons. */
     readonly object?: string | undefined
     readonly question: string
+    /** Shows the object below the text, if its name does not tell it from others. */
+    readonly subject?: ComponentChildren
     readonly body: OnlyFieldsOf<Body["operation"], Body>
     readonly form?: ((set: SetFields<Body["operation"]>) => ComponentChildren) | undefined
     readonly tone?: "plain" | "primary" | "danger"
@@ -29,11 +31,16 @@ export const MutationButton = <const Body extends MutationBody>(
     readonly children: ComponentChildren
   }
 ) => {
-  const { body, children, form, large, object, question, tone = "plain", verb, ...outcome } = props
+  const { body, children, form, large, object, question, subject, tone = "plain", verb, ...outcome } = props
   const onPress = () =>
     confirmMutation({
       title: question,
-      text: <p>{children}</p>,
+      text: (
+        <>
+          <p>{children}</p>
+          {subject}
+        </>
+      ),
       confirmLabel: verb,
       danger: tone === "danger",
       body,

@@ -6,7 +6,12 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import * as DeadLetters from "../../../queue/deadLetters.ts"
+import { tryDecode } from "../../../queue/envelope.ts"
 import { hasFailed, Records } from "../../../server/storage/idempotency/records.ts"
+import { summarizeError } from "../../admin/display/errorSummary.ts"
 import type * as Input from "../../admin/operation/input.ts"
 import { readManifest } from "../../admin/operation/nameLookup.ts"
 import { runTransaction } from "../../admin/operation/scan.ts"
@@ -64,14 +69,27 @@ const readOutline = ({ definition = "", tag }: Params) =>
     return { outline: description && outlinePayload(description) }
   })
 
-/** If a server has handled the cast with an idempotency key, `expiresAt` is the time until which it remembers that key. */
+/**
+ * What has become of the cast with an idempotency key. If the server has handled it, `expiresAt` is the time until which it
+ * remembers that key. If it is one of the latest dead letters, `deadLetterCause` says why.
+ */
 export type CastReceipt = Effect.Success<ReturnType<typeof readReceipt>>
 
+const MAX_DEAD_LETTER_ROWS = 100
+
 const readReceipt = ({ definition: name, tuid }: Input.Server, idempotencyKey: string) =>
-  Effect.map(
-    runTransaction((tx) => Records.of(serverKeysFor(tx, { name, tuid })).get(tx, [idempotencyKey], "snapshot")),
-    (record) => ({ expiresAt: record?._tag === "Done" && !hasFailed(record) ? record.expiryMillis : undefined })
-  )
+  runTransaction(Effect.fnUntraced(function*(tx) {
+    const keys = serverKeysFor(tx, { name, tuid })
+    const [record, letters] = yield* allReads([
+      Records.of(keys).get(tx, [idempotencyKey], "snapshot"),
+      DeadLetters.peekLast(tx, keys, MAX_DEAD_LETTER_ROWS)
+    ])
+    const letter = letters.findLast(({ message }) => tryDecode(message)?.key === idempotencyKey)
+    return {
+      expiresAt: record?._tag === "Done" && !hasFailed(record) ? record.expiryMillis : undefined,
+      deadLetterCause: letter && summarizeError(sanitizeText(letter.cause))
+    }
+  }))
 
 /** The keys that the page gives its casts. */
 const CAST_KEY = /^dashboard-[\d-]{1,50}$/

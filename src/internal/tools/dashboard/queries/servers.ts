@@ -45,6 +45,8 @@ const readPage = Effect.fnUntraced(function*(params: Params, context: RunContext
     definition,
     prefix: parsePrefix(prefix),
     startsWith,
+    // An operator who types no prefix may not know that the tuids begin with one, such as "cart".
+    anyElement: startsWith !== undefined && parsePrefix(prefix) === undefined,
     problem,
     stuck: stuck === "1"
   }])

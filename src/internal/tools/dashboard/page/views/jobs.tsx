@@ -1,5 +1,6 @@
 // The jobs view: jobs by type, state and id, with controls to cancel, requeue, remove and pause them.
 import type { JobState } from "../../../../../Jobs.ts"
+import { CASE_SENSITIVE } from "../../../admin/display/noMatches.ts"
 import type { Responses } from "../../api/types.ts"
 import { type Row, useOperation } from "../api.ts"
 import { Card, Loaded, NextTime, None, Page, Pager, RelativeTime, Table } from "../components.tsx"
@@ -101,7 +102,7 @@ const JobsOfType = ({ params, type }: { readonly type: JobTypeRow; readonly para
         note={reverse ? "Newest first" : undefined}
         actions={
           <>
-            {tab !== undefined && offersBulk && <BulkButtons {...filter} state={tab} row={type} />}
+            {tab !== undefined && offersBulk && <BulkButtons {...filter} state={tab} />}
             <a class="button plain small" href={routeUrl("keys", { type: filter.type })}>Keys and limits</a>
             <PauseButton type={type} />
           </>
@@ -156,9 +157,12 @@ const JobList = ({ cursor, data, filter }: {
   readonly filter: Filter
   readonly cursor: string | undefined
 }) => {
-  const noJobs = filter.prefix === undefined
+  const advice = filter.prefix === undefined
+    ? `For an id that is an array, put its first elements into "Id prefix".`
+    : `A prefix matches whole elements of an id that is an array. For an id that is a string, use "Id starts with".`
+  const noJobs = (filter.prefix ?? filter.startsWith) === undefined
     ? "No jobs."
-    : `No jobs. A prefix matches whole elements of an id that is an array. For an id that is a string, use "Id starts with".`
+    : `No jobs. ${advice} ${CASE_SENSITIVE}`
   return (
     <>
       <Table
@@ -214,11 +218,10 @@ const JobName = ({ job }: { readonly job: Row<"jobs.list"> }) => (
   </>
 )
 
-/** The buttons that requeue or remove the jobs of a filter, on all its pages. `row` counts those with any id. */
+/** The buttons that requeue or remove the jobs of a filter, on all its pages. */
 const BulkButtons = (
-  { prefix, row, startsWith, state, type }: Filter & { readonly state: Tab; readonly row: JobTypeRow }
+  { prefix, startsWith, state, type }: Filter & { readonly state: Tab }
 ) => {
-  const hasCancelled = state === "dead" && row.cancelled !== undefined
   const jobs = `the ${state} jobs of ${jobTypeName(type)}${prefix === undefined ? "" : ` with the prefix ${prefix}`}${
     startsWith === undefined ? "" : ` that start with ${JSON.stringify(startsWith)}`
   }`
@@ -268,7 +271,8 @@ const BulkButtons = (
         question={`Remove ${jobs}?`}
         {...withWarning({ operation: "jobs.removeAll", type, ...toStateOptions(state), prefix, startsWith })}
       >
-        {subject} will be permanently deleted.{hasCancelled && " That includes the cancelled ones."}
+        {subject} will be permanently deleted.{state === "dead" &&
+          " That includes any cancelled jobs, which this tab does not list."}
       </MutationButton>
     </>
   )

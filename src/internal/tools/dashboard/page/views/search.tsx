@@ -1,6 +1,7 @@
 // The search box on every page of the dashboard, and its results. It leads an operator from an id to its server, job or
 // execution.
 import { useEffect, useRef } from "preact/hooks"
+import { CASE_SENSITIVE } from "../../../admin/display/noMatches.ts"
 import { type Row, useOperation } from "../api.ts"
 import { Button, Card, Loaded, None, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
@@ -123,7 +124,7 @@ export const Search = ({ route: { params } }: ViewProps) => (
           })}
           <Table
             label="Results"
-            empty={`Nothing was found. Type a job id, the id or idempotency key of an execution, or an element or the start of a tuid, such as ada or ["cart",7].`}
+            empty={`Nothing was found. ${CASE_SENSITIVE} Type a job id, the id or idempotency key of an execution, or an element or the start of a tuid, such as ada or ["cart",7].`}
             columns={[{ title: "Name" }, { title: "Kind" }, { title: "State" }, { title: "Execution id" }]}
             rows={results.map((subject) => {
               const { kind, url } = describeSubject(subject)

@@ -1,5 +1,6 @@
 // The paginated list of servers, filtered by definition, tuid and problem.
 import { useRef } from "preact/hooks"
+import { CASE_SENSITIVE } from "../../../admin/display/noMatches.ts"
 import { STUCK_REASONS } from "../../../admin/display/urgency.ts"
 import type { ServersPage } from "../../queries/servers.ts"
 import { queryPath, usePolled } from "../api.ts"
@@ -38,7 +39,7 @@ export const Servers = ({ route: { params } }: ViewProps) => {
             <>
               <ServerTable
                 label="Servers"
-                empty="No servers."
+                empty={search["prefix"] || search["startsWith"] ? `No servers. ${CASE_SENSITIVE}` : "No servers."}
                 page={data}
                 rows={data.items}
               />

@@ -1,6 +1,7 @@
 // Gives each cast that an operator sends an idempotency key, and keeps it until a response arrives (`unanswered.ts`).
 import { mutate } from "../../api.ts"
 import { makeUnanswered } from "../../unanswered.ts"
+import { followCast } from "./castOutcomes.tsx"
 
 export interface CastMessage {
   readonly definition: string
@@ -30,5 +31,9 @@ export const sendCast: typeof mutate = (body, show) => {
   // `crypto.randomUUID` does not exist on a page that is served over plain HTTP.
   const newKey = `dashboard-${crypto.getRandomValues(new BigUint64Array(2)).join("-")}`
   const cast = { ...body as CastMessage, idempotencyKey: newKey, sentAt: Date.now() }
-  return unansweredCasts.send(cast, ({ idempotencyKey }) => mutate({ ...body, idempotencyKey }, show))
+  return unansweredCasts.send(cast, async (sent) => {
+    const reply = await mutate({ ...body, idempotencyKey: sent.idempotencyKey }, show)
+    followCast(sent)
+    return reply
+  })
 }

@@ -2,8 +2,8 @@
 // message that blocks the queue, and requeues dead letters after a fix.
 import { DEAD_CALL_ADVICE, DEAD_CAST_ADVICE } from "../../../../admin/display/deadCalls.ts"
 import type { ServerPage } from "../../../queries/server.ts"
-import { Badge, Count, Countdown, Disclosure, RelativeTime, Table } from "../../components.tsx"
-import { storedValue } from "../../format.ts"
+import { Badge, Count, Countdown, Disclosure, RelativeTime, StoredText, Table } from "../../components.tsx"
+import { absoluteTime, storedValue } from "../../format.ts"
 import { ACTIONS_COLUMN, MutationButton } from "../../mutationButton.tsx"
 import { ErrorLine } from "../../problems.tsx"
 import { withWarning } from "../../warning.tsx"
@@ -17,13 +17,32 @@ export const Payload = ({ message }: { readonly message: Message }) => (
   <Disclosure title={nameOf(message)} label={`Payload of ${nameOf(message)}`} text={storedValue(message.payload)} />
 )
 
+/** The part of a dialog that tells a message from the others with its tag. */
+const WhichMessage = ({ message }: { readonly message: Message }) => {
+  const { id, idempotencyKey, payload, sentAt } = message
+  const hasPayload = payload._tag !== "Shown" || (payload.value ?? null) !== null
+  return (
+    <div class="fields" role="group" aria-label="Message">
+      <p class="muted">
+        {sentAt === undefined ? "It has" : `It was sent on ${absoluteTime(sentAt)}, and has`} the id <code>{id}</code>
+        {idempotencyKey !== undefined && [" and the idempotency key ", <code key="key">{idempotencyKey}</code>]}.
+      </p>
+      {hasPayload && <StoredText label="Payload" text={storedValue(payload)} />}
+    </div>
+  )
+}
+
 export const MessageButtons = ({ data, isFailing = false, message }: {
   readonly data: ServerPage
   readonly message: Message
   readonly isFailing?: boolean
 }) => {
   const body = { ...addressOf(data), id: message.id }
-  const shared = { large: isFailing, object: isFailing ? `the failing ${nameOf(message)}` : nameOf(message) }
+  const shared = {
+    large: isFailing,
+    object: isFailing ? `the failing ${nameOf(message)}` : nameOf(message),
+    subject: <WhichMessage message={message} />
+  }
   const subject = (
     <>
       <code>{nameOf(message)}</code> of <ServerName data={data} />
@@ -131,8 +150,8 @@ export const AllDeadLettersButtons = ({ data }: { readonly data: ServerPage }) =
       {...withWarning({ operation: "deadLetters.requeueAll", ...addressOf(data) })}
     >
       The present dead letters of <ServerName data={data} />{" "}
-      will move to the end of the queue, with no failed attempts. Calls are not requeued, and remain dead letters.{" "}
-      {DEAD_CALL_ADVICE}
+      will move to the end of the queue, with no failed attempts. Calls are not requeued, and remain dead letters,
+      except those of workflows that can be repeated safely. {DEAD_CALL_ADVICE}
     </MutationButton>
     <MutationButton
       tone="danger"
@@ -157,6 +176,7 @@ const DeadLetterButtons = ({ data, letter }: {
       <MutationButton
         verb="Requeue"
         object={nameOf(letter)}
+        subject={<WhichMessage message={letter} />}
         question={`Requeue ${name}?`}
         successText={`Requeued ${name}.`}
         body={{ ...body, operation: "deadLetters.requeue" }}
@@ -167,6 +187,7 @@ const DeadLetterButtons = ({ data, letter }: {
         tone="danger"
         verb="Remove"
         object={nameOf(letter)}
+        subject={<WhichMessage message={letter} />}
         question={`Remove ${name}?`}
         successText={`Removed ${name}.`}
         body={{ ...body, operation: "deadLetters.remove" }}
