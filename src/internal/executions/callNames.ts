@@ -1,6 +1,7 @@
 /**
  * The names under which a history stores the _parts_ of a `DgenWorkflow.call`. For an operator and in messages, they are
- * one step with the call's own name, so each stored name must say what it belongs to.
+ * one step with the call's own name, so each stored name must say what it belongs to. Code that only shows or lists a step
+ * asks the table in `reservedDeferreds.ts`. This file is for code that must tell the parts and the rounds apart.
  *
  * A call sends a new message after its withdrawal, or after an operator's retry has discarded its reply. Each message of
  * one attempt is a _round_, counted from 1.
@@ -9,6 +10,8 @@ import { SLEEP_PREFIX } from "../base/platform/effectInternals.ts"
 import { shortenName } from "./fitToKey.ts"
 
 const PREFIX = "DgenCall/"
+
+export const SENDING_PREFIX = `${PREFIX}send/`
 
 export const REPLY_PREFIX = `${PREFIX}reply/`
 
@@ -26,7 +29,7 @@ export interface Round {
 }
 
 /** The step that enqueues the message. Like any step, it is stored with its attempt. */
-export const toSendingName = ({ name, round }: Round): string => `${PREFIX}send/${round}/${name}`
+export const toSendingName = ({ name, round }: Round): string => `${SENDING_PREFIX}${round}/${name}`
 
 /** The step that tells the server that the execution waits no longer. */
 export const toWithdrawalName = ({ name, round }: Round): string => `${PREFIX}withdraw/${round}/${name}`

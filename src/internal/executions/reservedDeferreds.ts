@@ -3,7 +3,7 @@
  * names and completes. Runs, retries and tools must treat each kind in its own way. If each of them tested the prefixes of
  * names, a new kind would be missed in some, and a retry could then keep a failure or drop a value. So they ask this table.
  *
- * Timers are not here, because their deadline, a `"clock"` entry, says what they are.
+ * A timer is no kind of its own, because its deadline, a `"clock"` entry, says what it is.
  */
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { DURABLE_QUEUE_PREFIX } from "../base/platform/effectInternals.ts"
@@ -12,6 +12,8 @@ import { REPLY_PREFIX, toCallPart } from "./callNames.ts"
 export interface ReservedDeferred {
   /** Begins the stored name of each deferred of this kind. */
   readonly prefix: string
+  /** Whether a step or a timer with this stored name leads to such a deferred. It is then shown and listed as that deferred. */
+  readonly hasPart?: (name: string) => boolean
 
   // --- how it is shown ---
 
@@ -71,10 +73,14 @@ export const RESERVED = {
     isWaitListed: false
   },
   /** The reply to a `DgenWorkflow.call`. A call that is still open at the end of its execution is never answered. */
-  callReply: {
+  call: {
     prefix: REPLY_PREFIX,
+    hasPart: (name) => toCallPart(name) !== undefined,
     toStepName: (name) => toCallPart(name)?.name ?? name,
-    describe: (name) => `the call ${formatElement(toCallPart(name)?.name ?? name)}`,
+    describe: (name) => {
+      const call = toCallPart(name)
+      return `the ${call?.part === "timeout" ? "timeout of the " : ""}call ${formatElement(call?.name ?? name)}`
+    },
     role: "result",
     listedAs: { kind: "activity", isCall: true },
     isWaitListed: true
@@ -86,6 +92,9 @@ const KINDS: ReadonlyArray<ReservedDeferred> = Object.values(RESERVED)
 /** Returns the kind of the deferred with this name, or `undefined` for a timer or a deferred of the application. */
 export const findReserved = (name: string): ReservedDeferred | undefined =>
   KINDS.find(({ prefix }) => name.startsWith(prefix))
+
+/** Returns the kind that has a step or a timer with this stored name among its parts. */
+export const findOwner = (name: string): ReservedDeferred | undefined => KINDS.find(({ hasPart }) => hasPart?.(name))
 
 const DEFERRED_KEY = `["deferred","`
 

@@ -12,7 +12,7 @@ import type { Leftover } from "../storage/layout.ts"
 import { listSentCalls, type SentCall } from "../storage/serverCalls.ts"
 
 export const toCallItem = (name: string): Leftover => ({
-  ...RESERVED.callReply.listedAs,
+  ...RESERVED.call.listedAs,
   name,
   keys: [],
   reason: "missedCall"
