@@ -3,18 +3,19 @@
  * The process of that transaction may have no workflow engine, so both sides take the stored form from here.
  */
 import * as Effect from "effect/Effect"
+import { tryLoad } from "../jobs/storage/load.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import {
   type Address,
+  decodeState,
   isUnfinished,
   keyOf,
   type Masked,
   peekState,
-  readState,
   type State,
   writeEntry
 } from "./layout.ts"
-import { writeOnce } from "./signals.ts"
+import { announce, jobScopeOf, readOrdinal, writeOnce } from "./signals.ts"
 
 export const NO_REPLY_REASONS = [
   "Timeout",
@@ -79,6 +80,9 @@ export const canReceive = (tx: Attempt, address: ReplyAddress): Effect.Effect<bo
 /**
  * Stores a reply and wakes the execution. Returns whether the execution receives it. One that has ended stores
  * `afterEnd` instead. A retry would otherwise wait for ever, and an operator who settles by hand would not see a late charge.
+ *
+ * The transaction is the server's, so a damaged execution must not fail it, or it would block all other callers. One with a
+ * damaged state counts as removed. One with a damaged job is not woken, and finds its reply when an operator resumes it.
  */
 export const deliver = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -86,10 +90,17 @@ export const deliver = Effect.fnUntraced(function*(
   reply: StoredReply,
   afterEnd: StoredReply = reply
 ): Effect.fn.Return<boolean> {
-  const state = yield* readState(tx, address)
+  const bytes = yield* tx.get(keyOf(tx, address, "state"))
+  const state = bytes && decodeState(bytes)
   if (!isOf(address, state)) return false
   const path = ["deferred", address.reply] as const
   const value = isListening(state) ? reply : afterEnd
+  if (state?.status === "suspended" && (yield* tryLoad(jobScopeOf(tx, address), address.id)) === "unreadable") {
+    const ordinal = yield* readOrdinal(tx, address)
+    writeEntry(tx, keyOf(tx, address, "history", path), { at: tx.timeMillis, ordinal, value })
+    announce(tx, address, path, ordinal)
+    return true
+  }
   const { entry, result } = yield* writeOnce(tx, address, path, value)
   // An execution that can never run again takes no signal.
   if (entry === undefined) writeEntry(tx, keyOf(tx, address, "history", path), { at: tx.timeMillis, value })

@@ -6,7 +6,7 @@ import { NO_REPLY_REASONS } from "../../executions/replies.ts"
  * The error of `DgenWorkflow.call` if the handler's reply will never come. `call` is the call's name, and `reason` is one of:
  *
  * - `Timeout`: the call's `timeout` has ended, and the call was withdrawn.
- * - `ServerKilled`: the server was killed or purged, or it has terminated without replying.
+ * - `ServerKilled`: the server was killed or purged, or it has terminated or was reset without replying.
  * - `MessageRemoved`: an operator has removed the message or its dead letter.
  * - `ServerStopped`: the handler has stopped its server.
  * - `UniqueViolation`: a unique index has rejected the new state.

@@ -5,6 +5,8 @@
  *    nothing is written. An existing state is read, so that an unreadable state fails the start.
  * 2. If the store loses the commit that created a server, a handle with a consumer creates the server again. Any other
  *    handle cannot tell that loss from an earlier kill that it has not noticed.
+ * 3. A reset discards the state in which a handler keeps the callers that it answers later. A workflow's call need not
+ *    have a timeout, so the reset fails such calls, as a termination does.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -29,6 +31,7 @@ import { type ServerKeys, States } from "../../storage/layout/layout.ts"
 import { writeManifest } from "../../storage/manifest/manifest.ts"
 import { getMessageReceiver } from "../../storage/manifest/messageFields.ts"
 import { initialHeader, latestStateVersion, type ServerHeader } from "../../storage/rows/header.ts"
+import * as OpenCalls from "../../storage/rows/openCalls.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../../storage/state/loadFailure.ts"
 import { addToServerList, decodeHeader, readState, withServerIdentity } from "../../storage/state/state.ts"
 import { writeHeader, writeState } from "../../storage/state/stateWrite.ts"
@@ -37,6 +40,7 @@ import { HandlerInvoker } from "../handlers/purity.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
 import { type ServerExecution, withExecution } from "../instance/reentrancy.ts"
 import { indexInitialState } from "../pipeline/indexes.ts"
+import { requestFailure } from "../replies/lostCalls.ts"
 import { consume } from "./consumer.ts"
 import type { QueueSampler } from "./queueSampler.ts"
 
@@ -78,6 +82,9 @@ const initialise = Effect.fnUntraced(function*(
     ? writeInitialState(definition, tx, keys, header, initial.state)
     : Effect.tapError(readState(definition, keys, header), remember)
   yield* header === undefined ? load : clearingLoadFailure(tx, keys, load)
+  if (header !== undefined && options.reset && (yield* OpenCalls.lose(tx, keys, "held"))) {
+    tx.onCommit.push(() => requestFailure(tenant, keys))
+  }
   tx.onCommit.push(() => logs.flush())
   return keys
 })

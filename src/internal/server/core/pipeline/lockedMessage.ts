@@ -61,7 +61,8 @@ export const endLock = (
     return kind === "call" ? Effect.as(scheduleWaitingMarkerExpiry(tx, keys, millis), undefined) : Effect.undefined
   }
   return Effect.flatMap(Chunks.read(tx, keys.lockedMessageKey(token)), (stored) => {
-    if (stored === undefined) return Effect.undefined
+    // Only damage loses the message. If a workflow has sent it, that must not wait for it.
+    if (stored === undefined) return Effect.as(keys.openCalls.failStranded(tx), undefined)
     clearLockedMessage(tx, keys, token)
     const next = verdict ?? { attempts: lock.attempts, fate: "retry" }
     return requeueOrDeadLetter(tx, keys, { message: stored.bytes, token }, next, error)

@@ -17,7 +17,10 @@ import type { MissedPolicy } from "../../../base/recurrence/missed.ts"
 export interface Options {
   /** Whether this process consumes the queue. If `false`, the handle only sends messages. Default: `true`. */
   readonly consume?: boolean | undefined
-  /** Whether to replace an existing state with the result of `init`. Default: `false`. */
+  /**
+   * Whether to replace an existing state with the result of `init`. That fails the calls of workflows that wait for a
+   * `replyTo`. Default: `false`.
+   */
   readonly reset?: boolean | undefined
   /**
    * Number of failed delivery attempts after which a message is dead-lettered. Default: `Infinity`, which retries

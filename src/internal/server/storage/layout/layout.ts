@@ -41,6 +41,7 @@ import * as Manifest from "../manifest/manifest.ts"
 import * as Header from "../rows/header.ts"
 import * as OpenCalls from "../rows/openCalls.ts"
 import { clearUnusedCounters } from "../rows/queueCounters.ts"
+import { failStrandedCalls } from "../rows/strandedCalls.ts"
 import { encodeTuid } from "./tuid.ts"
 
 /** Identifies a server within its tenant. */
@@ -198,7 +199,8 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   get openCalls(): QueueOpenCalls {
     return {
       exist: (tx) => OpenCalls.OpenCalls.of(this).has(tx, ["sent"]),
-      fail: (tx, id) => OpenCalls.answer(tx, this, id, { reason: "MessageRemoved" })
+      fail: (tx, id) => OpenCalls.answer(tx, this, id, { reason: "MessageRemoved" }),
+      failStranded: (tx) => failStrandedCalls(tx, this)
     }
   }
 

@@ -3,7 +3,7 @@
  * marker, the server therefore keeps an _open call_: a row that never expires, and that says where the reply goes. A call
  * is _held_ once its handler has deferred the reply.
  *
- * A kill loses all open calls, and a termination the held ones. Each of their executions must be woken, so they may not fit
+ * A kill loses all open calls, and a termination or a reset the held ones. Each of their executions must be woken, so they may not fit
  * one transaction. That transaction then only records a _loss_, and `failLostCalls` follows in pages.
  *
  * Owner: no process. Any number of them can fail the lost calls of one server at once.
@@ -234,7 +234,7 @@ const failRows = (
     return isSelected(call) ? close(tx, keys, row.key[1], call, KILLED) : Effect.void
   }))
 
-/** A kill loses `"all"` calls, and a termination the `"held"` ones. */
+/** A kill loses `"all"` calls, and a termination or a reset the `"held"` ones. */
 type Selection = "all" | "held"
 
 const boundsOf = (selection: Selection) => selection === "held" ? { within: ["held"] as const } : {}

@@ -38,6 +38,7 @@ import { serverKeysFor } from "../servers/list.ts"
 import { type CheckPage, type Finding, Findings } from "./finding.ts"
 import { checkIdempotencyRecords } from "./idempotency.ts"
 import { checkServerIndexes } from "./indexes.ts"
+import { checkOpenCalls } from "./openCalls.ts"
 import { MAX_BYTES, MAX_ROWS, readAllRows, sizeOfRows } from "./rows.ts"
 import { hasKey } from "./rule.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
@@ -123,6 +124,7 @@ export const checkServer = Effect.fnUntraced(function*(
   }
   checkIdempotencyRecords(snapshot)
   checkTimers(snapshot)
+  yield* checkOpenCalls(tx, snapshot)
   yield* checkIndexes(tx, snapshot)
   yield* checkServerIndexes(tx, snapshot)
   return findings.all
