@@ -288,6 +288,61 @@ workflowSuite("withdrawn calls", (test) => {
     })
   )
 
+  /** A compensation whose call nothing interrupts, beside an activity that crashes. An earlier compensation calls too. */
+  const stuckRefund = (refund: Body): Body => {
+    const undo = (work: Body) => Flow.withCompensation(Effect.succeed(""), () => Effect.asVoid(Effect.orDie(work)))
+    const crash = inOrder(awaitGate, step([], "mail", Effect.die("a bug")))
+    const stuck = concurrently(Effect.uninterruptible(refund), crash)
+    return inOrder(undo(call("Pay", "other")), undo(stuck), Effect.fail("no"))
+  }
+
+  for (const [message, waitsFor] of [["Pay", "handler"], ["Pay", "requeue"], ["Hold", "replyTo"]] as const) {
+    test(
+      `giving up a compensation withdraws its uninterruptible call that waits for ${waitsFor}, even while no worker runs`,
+      Effect.gen(function*() {
+        const world = makeWorld()
+        if (waitsFor === "requeue") world.bug = "throws"
+        if (waitsFor !== "handler") yield* startBank(world)
+        const body = stuckRefund(call(message, "refund"))
+        const worker = yield* startFlow(body)
+        yield* Effect.all([start(), untilCall(waitsFor), openGate(Flow, 1), untilStatus("stopped"), worker.stop])
+        world.bug = undefined
+        yield* Effect.all([Observe.giveUp, startBank(world), Admin.deadLetters.requeueAll(...AT), release])
+        assert.deepStrictEqual(yield* bookOf(), [])
+        yield* startFlow(body)
+        assert.deepStrictEqual([yield* outcomeOf(), yield* bookOf()], ["failed: no", ["other"]])
+      })
+    )
+  }
+
+  test(
+    "a compensation that is given up awaits its locked handler, so that an operator cannot settle before that has ended",
+    Effect.gen(function*() {
+      const world = yield* startBank(slowProvider())
+      yield* startFlow(stuckRefund(call("Charge", "refund")))
+      yield* Effect.all([start(), untilCall("lock"), openGate(Flow, 1), untilStatus("stopped"), Observe.giveUp])
+      assert.isFalse((yield* untilCall("lock")).unsettled!.isReady)
+      yield* world.provider.open
+      assert.deepStrictEqual([yield* outcomeOf(), yield* bookOf()], ["failed: no", ["refund", "other"]])
+    })
+  )
+
+  test(
+    "giving up a compensation spares the open call of another one",
+    Effect.gen(function*() {
+      const undo = (work: Body) => Flow.withCompensation(Effect.succeed(""), () => Effect.asVoid(Effect.orDie(work)))
+      const fork = Effect.as(Effect.forkDetach(Effect.uninterruptible(call("Hold", "other"))), "")
+      const crash = inOrder(awaitGate, step([], "mail", Effect.die("a bug")))
+      yield* startBank()
+      yield* startFlow(
+        inOrder(undo(Observe.awaitSignal("later")), undo(crash), undo(inOrder(step([], "a"), fork)), Effect.fail("no"))
+      )
+      yield* Effect.all([start(), untilCall("replyTo"), openGate(Flow, 1), untilStatus("stopped"), Observe.giveUp])
+      yield* Effect.andThen(Observe.untilWaiting("later"), release)
+      assert.deepStrictEqual(yield* bookOf(), ["other"])
+    })
+  )
+
   const terminate = Effect.andThen(
     transact(DgenWorkflow.interruptTx(Flow, { key: "1" }, { unsafe: true })),
     Observe.terminate

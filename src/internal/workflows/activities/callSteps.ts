@@ -18,10 +18,10 @@ import { withServer } from "../../server/storage/layout/serverAccess.ts"
 import * as OpenCalls from "../../server/storage/rows/openCalls.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type Transaction, withAttempt } from "../../store/transaction/attempt/service.ts"
-import { CurrentFinalizer } from "../run/finalizers.ts"
+import { CurrentFinalizer, storedNameOf } from "../run/finalizers.ts"
 import type { Run } from "../run/runState.ts"
 import { readEntry, readState } from "../storage/layout.ts"
-import { type CallTarget, Receipt, replyOf, serverKeysOf } from "../storage/serverCalls.ts"
+import { type CallTarget, Receipt, replyOf, withdrawCall } from "../storage/serverCalls.ts"
 import { transactionalActivity } from "./activities.ts"
 
 /** What a call sends, and to whom. */
@@ -42,9 +42,8 @@ const runStep = <A, E>(
   success: Schema.Codec<A, unknown>,
   execute: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A> =>
-  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
   transactionalActivity(
-    { name, success, execute },
+    { name, success, error: Schema.Never, execute },
     ({ path, produce, run, task }) => run.tasks.transact(task, path, produce)
   ).pipe(Effect.provideService(Activity.CurrentAttempt, attempt)) as unknown as Effect.Effect<A>
 
@@ -80,7 +79,8 @@ export const send = (
         tx.prefetch(() => OpenCalls.keysToRead(tx, server.keys, id))
       ])
       if (earlier[0] === undefined && earlier[1] === undefined) yield* enqueueWorkflowCall(access, id, checked, caller)
-      return { ...target, id }
+      const finalizer = yield* CurrentFinalizer
+      return { ...target, id, ...finalizer && { finalizer: storedNameOf(finalizer) } }
     })
   )
   return runStep(toSendingName(round), round.attempt, Receipt, execute)
@@ -89,8 +89,8 @@ export const send = (
 /** Makes the reply of a round arrive: at once, unless the call's locked handler has yet to end. */
 export const withdraw = (run: Run, round: Round, receipt: Receipt): Effect.Effect<void> => {
   const execute = withAttempt(Effect.fnUntraced(function*(tx: Attempt) {
-    if (yield* OpenCalls.update(tx, serverKeysOf(tx.prefix, receipt), receipt.id, { isLeaving: true })) return
-    // The call normally has its reply, which then stays. Otherwise release 0.2 has killed the server, and told nobody.
+    if (yield* withdrawCall(tx, receipt)) return
+    // The call normally has its reply, which then stays. Otherwise its open call is damaged, or release 0.2 has killed the server.
     const killed = fromLibrary({ reason: "ServerKilled", mayHaveRun: true })
     yield* deliver(tx, yield* readReplyAddress(tx, run, round), killed)
   }))
