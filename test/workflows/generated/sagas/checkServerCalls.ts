@@ -8,7 +8,7 @@ import type { Saga, ServerCall } from "./program.ts"
 export const rulesOfServerCall = (
   { bank }: Saga,
   { names, status }: End,
-  { message, name }: ServerCall,
+  { guard, message, name }: ServerCall,
   history: Readonly<Journal>,
   { applied, undone }: { readonly applied: number; readonly undone: number }
 ): Rules => {
@@ -23,8 +23,10 @@ export const rulesOfServerCall = (
       !has(history, "terminate")
   }
   if (status !== "succeeded") return { ...always, "is in effect after the end": bank!.compensates && applied > undone }
-  // Without a compensation, a function that catches `mayHaveRun` has taken on the duty to check.
-  const isKnown = !bank!.compensates && has(since(history, "retry"), "noAnswer")
+  // Without a compensation, a function that catches `mayHaveRun` has taken on the duty to check. Uninterruptible code
+  // misses no reply, so the same holds if it receives a success and then loses a race.
+  const latest = since(history, "retry")
+  const isKnown = !bank!.compensates && (has(latest, "noAnswer") || (guard && has(latest, "value")))
   return {
     ...always,
     "is part of a success, but is not in effect": names.includes(name) && applied === undone,

@@ -51,8 +51,16 @@ export const generateWithCalls = (seed: number): Saga => {
   const isEmpty = !nodesOf(converted).some(({ kind }) => kind === "serverCall")
   const steps: Node = isEmpty ? { kind: "all", name: "s98", parts: [toCall("s99", true), converted] } : converted
   // Few sagas have a race, and only without compensations does the list of missed replies alone protect its loser.
-  const rival = (name: string): Node => ({ ...toCall(name, false), message: "Pay", guard: false })
-  const race = (): Node => ({ kind: "race", name: "s95", parts: [rival("s96"), rival("s97")] })
+  // The sleep ends while the `Charge` holds the lock, so that its success is missed, and while the `Pay` is still queued.
+  const rival = (name: string, message: "Pay" | "Charge"): Node => ({ ...toCall(name, false), message, guard: false })
+  const race = (): Node => ({
+    kind: "race",
+    name: "s93",
+    parts: [
+      { kind: "race", name: "s95", parts: [rival("s96", "Charge"), rival("s97", "Pay")] },
+      { kind: "sleep", name: "s92", millis: 50 }
+    ]
+  })
   const root: Node = !compensates && seed % 2 === 0 ? { kind: "sequence", name: "s94", parts: [race(), steps] } : steps
   const answersOf = ({ kind, name }: Node) =>
     kind !== "serverCall" ? [] : [
