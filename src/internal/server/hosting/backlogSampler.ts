@@ -22,6 +22,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { keyAfter } from "../../base/encoding/singleKey.ts"
 import { getIndexKeys, hash, ReadyMarkers } from "../../queue/readyIndex.ts"
+import { recordActivity } from "../../store/monitoring/activityRecorder.ts"
 import { startSampler } from "../../store/monitoring/sampler.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
@@ -49,7 +50,7 @@ const REMEMBERED_QUEUES = 16
 const EMPTY: QueueSample = { queueLength: 0, oldestMillis: 0 }
 
 /** Estimates the total length of `count` queues from some of them. The longest may be an exception. */
-const extrapolate = (lengths: ReadonlyArray<number>, count: number): number => {
+export const extrapolate = (lengths: ReadonlyArray<number>, count: number): number => {
   const sum = sumAll(lengths)
   if (lengths.length === count) return sum
   const typical = (sum - Math.max(...lengths)) / (lengths.length - 1)
@@ -122,6 +123,7 @@ export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
       const isComplete = advanced.begin === undefined
       if (isComplete) lastFullPass = advanced
       pass = isComplete ? startPass(advanced.number + 1) : advanced
+      recordActivity(tenant, "server", definition.name, "maxQueueLength", advanced.total.queueLength)
       setGauges(source, {
         queueLength: Math.max(lastFullPass.total.queueLength, pass.total.queueLength),
         oldestMillis: Math.max(lastFullPass.total.oldestMillis, pass.total.oldestMillis)

@@ -45,6 +45,8 @@ interface Period extends Record<Kind, Map<string, readonly [ActivitySubject, Val
   readonly startMillis: number
   /** The values of the subjects beyond `MAX_SUBJECTS`. */
   readonly others: Values
+  /** For each definition, how many of the messages that were handled in the period had been sent before it. */
+  readonly waited: Map<string, number>
   readonly cancelTimer: () => void
 }
 
@@ -84,6 +86,7 @@ export class ActivityRecorder {
       server: new Map(),
       job: new Map(),
       others: emptyValues(),
+      waited: new Map(),
       cancelTimer: this.#startTimer()
     }
     const rows = this.#period[kind]
@@ -93,6 +96,21 @@ export class ActivityRecorder {
     const values = emptyValues()
     rows.set(mapKey, [[kind, name], values])
     return values
+  }
+
+  /** When the current period began, or `-Infinity` if there is none. */
+  get periodStartMillis(): number {
+    return this.#period?.startMillis ?? -Infinity
+  }
+
+  /** Counts handled messages that were sent before `periodStartMillis`. They were all queued then, so their sum is a backlog. */
+  addWaited(definition: string, count: number): void {
+    const values = this.getValues("server", definition, definition)
+    if (values === undefined) return
+    const { waited } = this.#period!
+    const total = (waited.get(definition) ?? 0) + count
+    waited.set(definition, total)
+    accumulate(values, "maxQueueLength", total)
   }
 
   #startTimer(): () => void {

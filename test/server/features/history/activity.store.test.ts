@@ -6,6 +6,7 @@ import { Workflow } from "effect/workflow"
 import { accumulateAll, emptyValues, Hour } from "../../../../src/internal/store/monitoring/activityRows.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import type { Activity, ActivityOptions } from "../../../../src/internal/tools/admin/tenants/activity.ts"
+import { inBatches } from "../../../support/inBatches.ts"
 import { withClockOffset } from "../../../support/setClock.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
@@ -123,6 +124,39 @@ storeSuite((store, backend) =>
         assert.include((yield* read()).buckets.at(-1), { maxQueueLength: 3, maxPendingJobs: 2 })
         yield* inProcess(Effect.andThen(host(), until(client.queueLength, (length) => length === 0)))
         assertRamp(yield* read(), "maxQueueWaitMillis")
+      })
+    )
+
+    test(
+      "the longest backlog adds up the short queues of many servers, before a host runs and after it has drained them",
+      Effect.gen(function*() {
+        const { Till } = till(0)
+        const sent = Array.from({ length: 200 }, (_, n) => n % 40)
+        yield* inBatches(sent, (server) => Till.castTx("Put", 1, { tuid: [server] }))
+        yield* Effect.sleep("2 seconds")
+        assert.strictEqual((yield* totals()).maxQueueLength, 200)
+        const queued = Tenant.transact(Admin.servers.list({ queued: true }))
+        yield* inProcess(Effect.andThen(host(), until(queued, ({ items }) => items.length === 0)))
+        assert.include(yield* totals(), { messages: 200, maxQueueLength: 200 })
+      })
+    )
+
+    test(
+      "the longest backlog adds up the queues that a running host cannot work off",
+      Effect.gen(function*() {
+        const { Till } = till(0)
+        yield* inProcess(Effect.gen(function*() {
+          yield* host({ shutdownGrace: 0 })
+          for (let server = 0; server < 5; server++) {
+            const client = yield* Till.client({ tuid: [server] })
+            yield* Effect.forkScoped(client.call("Hold", 30, { timeout: "1 minute" }))
+            yield* until(Tenant.transact(Admin.servers.list({ locked: true })), ({ items }) => items.length > server)
+            yield* client.castAll([["Put", 1], ["Put", 1], ["Put", 1]])
+          }
+          yield* Effect.sleep("5 seconds")
+        }))
+        const recorded = yield* Effect.andThen(host(), totals())
+        assert.isAtLeast(recorded.maxQueueLength, 15)
       })
     )
 

@@ -1,8 +1,9 @@
 /** Reports the length of a server's queue and the age of its oldest message, from what a batch reads. */
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
-import { recordActivity } from "../../../store/monitoring/activityRecorder.ts"
+import { CurrentActivityRecorder, recordActivity } from "../../../store/monitoring/activityRecorder.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type QueueSample, recordGauges } from "../instance/gauges.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
@@ -35,6 +36,23 @@ export const measureQueue = (
 /** Records the number of messages that a batch has read, because a short backlog can end before the queue is measured. */
 export const recordQueueHead = ({ definition, tenant }: ServerInstance, head: Queue.QueueHead): void =>
   recordActivity(tenant, "server", definition.name, "maxQueueLength", head.items.length)
+
+/**
+ * Adds the messages of a batch to the backlog of their definition. A host can work off thousands of short queues before its
+ * first sample, and no single batch would show how many messages have waited.
+ */
+export const recordWaited = (
+  { definition, tenant }: ServerInstance,
+  tx: Attempt,
+  count: number,
+  sentMillisAt: (index: number) => number
+): void => {
+  const recorder = Context.get(tenant.services, CurrentActivityRecorder)
+  if (recorder === undefined) return
+  let waited = 0
+  while (waited < count && sentMillisAt(waited) < recorder.periodStartMillis) waited++
+  if (waited > 0) tx.onCommit.push(() => recorder.addWaited(definition.name, waited))
+}
 
 export const recordQueueWait = (server: ServerInstance, tx: Attempt, oldest: Envelopes.Envelope): void =>
   updateGauges(server, { oldestMillis: Math.max(0, tx.timeMillis - oldest.millis) })

@@ -10,7 +10,9 @@
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import { sumAll } from "effect/Number"
 import { allReads } from "../../../base/runtime/eager.ts"
+import { recordActivity } from "../../../store/monitoring/activityRecorder.ts"
 import { startSampler } from "../../../store/monitoring/sampler.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { acquireShared } from "../../../store/tenant/sharedResources.ts"
@@ -50,6 +52,9 @@ const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
       setGauges(server, isAgeUnknown ? { queueLength } : { queueLength, oldestMillis })
       timerLatenessGauge.set(server, { server: server.definition.name }, lateness[index]!)
     })
+    for (const [name, group] of Map.groupBy(samples, (_, index) => servers[index]!.definition.name)) {
+      recordActivity(tenant, "server", name, "maxQueueLength", sumAll(group.map(({ queueLength }) => queueLength)))
+    }
     return reads + queues.length
   })
   const mayHaveBacklog = () => busy.size > 0

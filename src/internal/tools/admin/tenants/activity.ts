@@ -61,7 +61,10 @@ export interface ActivityBucket {
   readonly deadLetters: number
   /** Messages that were dropped because their `timeToLive` had ended. */
   readonly expired: number
-  /** The greatest length of one server's queue. */
+  /**
+   * The greatest number of messages that were queued for the servers of one definition. Each process counts the servers that it
+   * runs, and estimates the sum of many queues from a sample.
+   */
   readonly maxQueueLength: number
   /** The greatest age of a message at the head of a queue. */
   readonly maxQueueWaitMillis: number

@@ -1,19 +1,21 @@
 /**
  * Adds the backlogs that no process has recorded to the result of `Admin.tenants.activity`. A backlog is sampled by the
  * processes that run its servers or jobs, so with all workers down the charts would show no wait while jobs pile up.
- * This module reads those queues directly. All values are lower bounds, and all reads are bounded.
+ * This module reads those queues directly. All reads are bounded, so a large backlog is an estimate.
  */
-import type * as DateTime from "effect/DateTime"
+import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
+import { getIndexKeys, ReadyMarkers, ServerCount } from "../../../queue/readyIndex.ts"
+import { extrapolate } from "../../../server/hosting/backlogSampler.ts"
 import { accumulate, type ActivitySubject, type Values } from "../../../store/monitoring/activityRows.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { readJobTypeRow } from "../jobs/jobTypes.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
-import { serverOperations } from "../servers/operations.ts"
+import { serverPageReader } from "../servers/list.ts"
 import { workflowOf } from "../shared/jobTypeNames.ts"
 import { readRegistry, serverRoles } from "../shared/liveness.ts"
 
@@ -21,8 +23,9 @@ import { readRegistry, serverRoles } from "../shared/liveness.ts"
 const MAX_CHECKED = 50
 const MAX_READ = 20
 
-/** Number of servers with pending work that are read for one definition. */
-const MAX_SERVERS = 32
+/** Number of servers that are read for all definitions together, and number of those with work that are counted for each. */
+const MAX_SERVERS = 1_000
+const MAX_READY_MARKERS = 10_000
 
 /** The fields in which a bucket, the figures of one time interval of the charts, shows each kind of backlog. */
 const KINDS = {
@@ -38,12 +41,22 @@ interface Backlog {
 
 type Read = Effect.Effect<ReadonlyArray<Backlog>, InvalidOption | NameNotFound, Transaction>
 
-/** Reads the queues of a definition's servers. With `olderThan: 0`, every server with a message counts as stuck. */
-const readQueues = (server: string): Read =>
-  Effect.map(
-    serverOperations.list.call({ definition: server, stuck: true, olderThan: 0, scanLimit: MAX_SERVERS }),
-    ({ items }) => items.map((row) => ({ kind: "server", length: row.queueLength, since: row.oldestAt }))
-  )
+/** Returns how many servers of a definition can have messages: those that hosts must run, or else all. */
+const countCandidates = Effect.fnUntraced(function*(tx: Attempt, definition: string) {
+  const indexes = getIndexKeys(tx.prefix, definition)
+  const ready = yield* ReadyMarkers.of(indexes).range(tx, { limit: tx.pageSize(MAX_READY_MARKERS), snapshot: true })
+  return ready.length > 0 ? ready.length : (yield* ServerCount.of(indexes).get(tx, [], "snapshot")) ?? 0
+})
+
+/** Adds up the queues of a definition's servers. It reads up to `limit`, and assumes that the others are like them. */
+const readQueues = Effect.fnUntraced(function*(tx: Attempt, definition: string, limit: number) {
+  const { cursor, items } = yield* serverPageReader({ definition, candidateIndex: "work" })(limit, undefined, limit)
+  const canEstimate = cursor !== undefined && items.length > 1
+  const count = canEstimate ? Math.max(items.length, yield* countCandidates(tx, definition)) : items.length
+  const length = extrapolate(items.map(({ queueLength }) => queueLength), count)
+  const [since] = items.flatMap(({ oldestAt }) => oldestAt ?? []).sort(DateTime.Order)
+  return [{ kind: "server", length, since }] satisfies ReadonlyArray<Backlog>
+})
 
 const readJobs = (tx: Attempt, type: Tuple.Element): Read =>
   Effect.map(readJobTypeRow(tx, type), ({ counts, oldestDueAt }) => {
@@ -67,8 +80,9 @@ const readCovered = Effect.fnUntraced(function*(tx: Attempt, [kind, name]: Activ
 const readUnattended = Effect.fnUntraced(function*(tx: Attempt, subject: ActivitySubject) {
   const registry = yield* readRegistry(tx)
   const { names, types } = yield* readCovered(tx, subject)
-  const reads = [
-    ...names.filter((name) => registry.lacks(...serverRoles(name))).slice(0, MAX_READ).map(readQueues),
+  const definitions = names.filter((name) => registry.lacks(...serverRoles(name))).slice(0, MAX_READ)
+  const reads: ReadonlyArray<Read> = [
+    ...definitions.map((name) => readQueues(tx, name, tx.pageSize(Math.floor(MAX_SERVERS / definitions.length)))),
     ...types.filter((type) => registry.lacks(["worker", type])).slice(0, MAX_READ).map((type) => readJobs(tx, type))
   ]
   // A read fails if its stored name is damaged, which must not hide the other backlogs.
