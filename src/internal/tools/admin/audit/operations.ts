@@ -11,7 +11,6 @@ import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
@@ -27,7 +26,7 @@ import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
-import { runTransaction } from "../operation/scan.ts"
+import { runTransaction, type ScanPage } from "../operation/scan.ts"
 
 /**
  * The record of a mutation that was requested through the CLI or the dashboard. Its `outcome` is one of:
@@ -74,10 +73,30 @@ export interface AuditRow {
   readonly error: string | undefined
 }
 
+/**
+ * The filter of `Admin.audit.list`. A record must match all its options. The texts ignore case.
+ *
+ * @stability unstable
+ */
+export interface AuditFilter {
+  /** A part of the operation's name, such as `jobs.` or `remove`. The CLI's spelling `jobs remove-all` matches too. */
+  readonly operation?: string | undefined
+  /** A part of any value of the input, such as an id. */
+  readonly contains?: string | undefined
+  /** A part of the user's name. */
+  readonly user?: string | undefined
+  readonly outcome?: AuditRow["outcome"] | undefined
+}
+
 /** The type of `Admin.audit`. */
 export interface AuditAdmin {
-  /** Returns a page of records, newest first. `limit` is from 1 to 1,000 and defaults to 100. */
-  readonly list: (options?: ListOptions) => Effect.Effect<Page<UnstableShape<AuditRow>>, InvalidOption, Transaction>
+  /**
+   * Returns a page of records, newest first. `limit` is from 1 to 1,000 and defaults to 100. A filter examines up to 1,000 records
+   * for a page, so a page can be empty and still have a `cursor`.
+   */
+  readonly list: (
+    options?: AuditFilter & ListOptions
+  ) => Effect.Effect<ScanPage<UnstableShape<AuditRow>>, InvalidOption, Transaction>
 
   /**
    * Sets for how long the tenant keeps its records: at least 1 day, and by default 400 days. Deletes all older records, and
@@ -111,10 +130,30 @@ const toRow = ({ key: [number], value: record }: Table.Intact<readonly [number],
   error: record.error
 })
 
-const listRecords = Effect.fnUntraced(function*({ cursor, limit }: ListOptions & { readonly limit: number }) {
+/** Number of records that a filter examines for one page. */
+const MAX_SCANNED = 1_000
+
+const includesText = (text: string, part: string): boolean => text.toLowerCase().includes(part.toLowerCase())
+
+const matches = (record: Trail.AuditRecord, { contains, operation, outcome, user }: AuditFilter): boolean =>
+  (operation === undefined || includesText(record.operation, operation.replaceAll("-", "").replace(" ", "."))) &&
+  (contains === undefined || Object.values(record.input).some((text) => includesText(text, contains))) &&
+  (user === undefined || includesText(record.user ?? "", user)) &&
+  (outcome === undefined || record.outcome === outcome)
+
+const listRecords = Effect.fnUntraced(function*(
+  { cursor, limit, scanLimit, ...filter }: AuditFilter & ListOptions & Readonly<Record<"limit" | "scanLimit", number>>
+): Effect.fn.Return<ScanPage<AuditRow>, InvalidOption, Transaction> {
   const tx = yield* CurrentAttempt
-  const page = yield* Trail.AuditRecords.in(tx.prefix, []).page(tx, { cursor, limit, reverse: true })
-  return { items: page.items.filter(Table.isIntact).map(toRow), cursor: page.cursor }
+  const read = (count: number) => Trail.AuditRecords.in(tx.prefix, []).page(tx, { cursor, limit: count, reverse: true })
+  const select = (rows: ReadonlyArray<Table.Row<readonly [number], Trail.AuditRecord>>) =>
+    rows.filter(Table.isIntact).filter(({ value }) => matches(value, filter))
+  const isFiltered = (filter.contains ?? filter.operation ?? filter.outcome ?? filter.user) !== undefined
+  let page = yield* read(isFiltered ? tx.pageSize(scanLimit) : limit)
+  // The cursor must lead to the first match that does not fit.
+  const firstLeft = select(page.items)[limit]
+  if (firstLeft !== undefined) page = yield* read(page.items.indexOf(firstLeft))
+  return { items: select(page.items).map(toRow), scanned: page.items.length, cursor: page.cursor }
 })
 
 const setRetention = Effect.fnUntraced(function*(
@@ -169,6 +208,13 @@ const formatInput = ({ input, isRedacted }: AuditRow): string => {
 export const auditOperations = {
   list: Operation.list("audit.list", {
     description: "List who has changed what through the CLI or the dashboard, newest first",
+    options: {
+      operation: Input.optional(Input.text("Only operations whose name contains this text, such as jobs.remove")),
+      contains: Input.optional(Input.text("Only records whose input contains this text, such as an id")),
+      user: Input.optional(Input.text("Only users whose name contains this text")),
+      outcome: Input.optional(Input.oneOf(Trail.AuditRecord.fields.outcome.literals, "Only records with this outcome")),
+      scanLimit: { ...Input.limit(MAX_SCANNED, MAX_SCANNED), syntax: undefined }
+    },
     limit: { default: 100, max: 1_000 },
     run: listRecords,
     columns: (row) => ({
