@@ -101,6 +101,18 @@ storeSuite((store, backend) => {
     )
 
     test(
+      "the processes of the oldest version come first, across pages",
+      Effect.gen(function*() {
+        const versions = ["0.10.0", "0.2.0", "0.10.0", "0.9.1", "0.2.0"]
+        yield* Effect.forEach(versions, (version, pid) => registerProcess(pid, 0, { version }))
+        const first = yield* Admin.processes.list({ limit: 1 })
+        const rest = yield* Admin.processes.list({ cursor: first.cursor })
+        assert.deepStrictEqual([...first.items, ...rest.items].map(({ pid }) => pid), [1, 4, 3, 0, 2])
+        assert.propertyVal(yield* Effect.flip(Admin.processes.list({ cursor: "0102" })), "option", "cursor")
+      })
+    )
+
+    test(
       "a worker that stops is no longer listed, although its process continues",
       Effect.gen(function*() {
         yield* Layer.build(host)

@@ -8,25 +8,25 @@
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
+import * as Order from "effect/Order"
+import * as Result from "effect/Result"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { genericModel, toDateTime } from "../../../jobs/definition/model.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import { Projections } from "../../../server/features/events/projectionRows.ts"
-import { registryPrefix } from "../../../store/keys/layout.ts"
-import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
+import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatAge } from "../display/format.ts"
 import { formatLiveness } from "../display/status.ts"
 import { type ElementRow, parseElementArgument, printElement, toElementRow, type Tuid } from "../display/tupleSyntax.ts"
 import { type JobRow, toJobServers } from "../jobs/rows.ts"
 import type { InvalidOption } from "../operation/errors.ts"
-import type * as Pagination from "../operation/listOptions.ts"
+import * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { adaptively, collect, ROWS_AT_A_TIME, runTransaction, transactionsAtATime } from "../operation/scan.ts"
@@ -37,7 +37,7 @@ import {
   readRegistry,
   readRegistryFrom,
   type RegisteredProcess,
-  type Registry
+  Registry
 } from "../shared/liveness.ts"
 
 /**
@@ -78,7 +78,7 @@ export interface ProcessRow extends ProcessRef {
 /** The type of `Admin.processes`. */
 export interface ProcessAdmin {
   /**
-   * Returns a page of processes, ordered by id. `limit` is from 1 to 1,000 and defaults to 100. Runs its own
+   * Returns a page of processes, those of the oldest version first, and then by id. `limit` is from 1 to 1,000 and defaults to 100. Runs its own
    * transactions.
    *
    * A process that only sends messages or adds jobs is listed only while it rejects calls. One that is not alive stays
@@ -108,9 +108,37 @@ const workerTypesOf = (process: RegisteredProcess) => rolesOf(process, "worker")
 
 const versionOf = ({ entry }: RegisteredProcess): string => sanitizeText(entry.version ?? "0.1", 64)
 
+const compareVersions = (a: string, b: string): number => a.localeCompare(b, "en", { numeric: true })
+
+/** The place of a process in the list. Old versions come first, because they are what a deploy has left behind. */
+type SortKey = readonly [version: string, id: string]
+
+const sortKeyOf = (process: RegisteredProcess): SortKey => [versionOf(process), process.ref.id]
+
+const compareProcesses = (a: SortKey, b: SortKey): number => compareVersions(a[0], b[0]) || Order.String(a[1], b[1])
+
+/** A cursor is the packed sort key of the next process. */
+const decodeCursor = (cursor: string | undefined): Effect.Effect<SortKey | undefined, InvalidOption> => {
+  if (cursor === undefined || cursor === "") return Effect.undefined
+  const [version, id] = Result.getOrElse(Tuple.unpackResult(Bytes.fromHex(cursor)), () => [])
+  return typeof version === "string" && typeof id === "string"
+    ? Effect.succeed([version, id])
+    : Pagination.invalidCursor(cursor)
+}
+
+/** The registry is stored by id, so any part of it can have the oldest version. Its size follows the number of processes. */
+const readWholeRegistry = Effect.gen(function*() {
+  const parts = [yield* runTransaction(readRegistry)]
+  for (let from = parts[0]!.next; from !== undefined; from = parts.at(-1)!.next) {
+    const begin = from
+    parts.push(yield* runTransaction((tx) => readRegistryFrom(tx, begin)))
+  }
+  return new Registry(parts.flatMap(({ processes }) => processes), undefined)
+})
+
 const liveVersionsOf = (processes: ReadonlyArray<RegisteredProcess>): ReadonlyArray<string> =>
   [...new Set(processes.filter(({ ref }) => ref.isAlive).map(versionOf))]
-    .sort((a, b) => a.localeCompare(b, "en", { numeric: true }))
+    .sort(compareVersions)
 
 const readLocks = Effect.fnUntraced(function*(server: string) {
   const manifest = yield* runTransaction((tx) => readManifest(tx, server))
@@ -166,12 +194,13 @@ const heldBy = <A>(holdings: ReadonlyArray<Holdings<A>>, { id }: ProcessRef): Re
 const list = Effect.fnUntraced(function*(
   { limit, ...options }: Pagination.ListOptions & { readonly limit: number }
 ) {
-  const prefix = registryPrefix((yield* CurrentTenant).prefix)
-  const from = Cursor.narrow(Tuple.range([], prefix), prefix, options.cursor).begin
-  const registry = yield* runTransaction((tx) => readRegistryFrom(tx, from))
-  const page = registry.processes.slice(0, limit)
-  const fromStart = options.cursor === undefined ? registry : yield* runTransaction(readRegistry)
-  const liveVersions = liveVersionsOf([...fromStart.processes, ...registry.processes])
+  const start = yield* decodeCursor(options.cursor)
+  const registry = yield* readWholeRegistry
+  const remaining = registry.processes
+    .filter((process) => start === undefined || compareProcesses(sortKeyOf(process), start) >= 0)
+    .sort((a, b) => compareProcesses(sortKeyOf(a), sortKeyOf(b)))
+  const page = remaining.slice(0, limit)
+  const liveVersions = liveVersionsOf(registry.processes)
   const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
   const types = new Map(page.flatMap(workerTypesOf).map((type) => [printElement(type), type])).values()
   const concurrency = yield* transactionsAtATime
@@ -198,8 +227,8 @@ const list = Effect.fnUntraced(function*(
       isTruncated: [...locks, ...leases].some(({ isTruncated }) => isTruncated)
     }
   })
-  const next = registry.processes[limit]?.key ?? registry.next
-  return { items, cursor: next && Cursor.encode(next, prefix) }
+  const next = remaining[limit]
+  return { items, cursor: next && Bytes.toHex(Tuple.pack(sortKeyOf(next))) }
 })
 
 /** Formats one line for each job type or workflow. */

@@ -11,7 +11,7 @@ import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { registryPrefix } from "../../../store/keys/layout.ts"
-import { type ProcessRecord, Roles } from "../../../store/keys/processTables.ts"
+import type { ProcessRecord } from "../../../store/keys/processTables.ts"
 import { LIVENESS_MILLIS, RENEWAL_MILLIS, ROLE_EXPIRY_MILLIS } from "../../../store/processes/backendHeartbeat.ts"
 import { readRegistered } from "../../../store/processes/processRecord.ts"
 import type { Role } from "../../../store/roles/registry.ts"
@@ -40,7 +40,6 @@ export interface ProcessRef {
 }
 
 export interface RegisteredProcess {
-  readonly key: Uint8Array
   readonly ref: ProcessRef
   readonly entry: ProcessRecord
   /** The roles by their formatted text. */
@@ -115,9 +114,8 @@ export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: U
     const { pid } = entry
     const ageMillis = tx.timeMillis - entry.renewedMillis
     const isAlive = ageMillis < LIVENESS_MILLIS && !roles.has(FAILED)
-    const key = Roles.in(tx.prefix, []).pack([instance])
     const lateness = isAlive && ageMillis >= LATE_MILLIS && { isLate: true as const }
-    return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive, ...lateness } }]
+    return [{ entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive, ...lateness } }]
   })
   // A live process deletes the roles of long-dead ones only when its tenant has commits, so hide those that remain.
   const isRecent = ({ entry }: RegisteredProcess) => tx.timeMillis - entry.renewedMillis <= ROLE_EXPIRY_MILLIS

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact"
 import { formatMixedVersions } from "../../../admin/display/status.ts"
 import { type Row, useOperation } from "../api.ts"
-import { Age, Card, Loaded, Page, Pager, RelativeTime } from "../components.tsx"
+import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime } from "../components.tsx"
 import { jobTypeName, jobUrl, Liveness, ServerLink, SubjectLink, toJobRef, WORKFLOW_FAMILY } from "../links.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
 
@@ -44,7 +44,8 @@ const Process = ({ now, row }: { readonly row: Row<"processes.list">; readonly n
       note={
         <>
           <Liveness process={row} /> started <RelativeTime at={row.startedAt} now={now} />, last heartbeat{" "}
-          <RelativeTime at={row.heartbeatAt} now={now} /> · effect-dgen {row.version} ·{" "}
+          <RelativeTime at={row.heartbeatAt} now={now} /> · effect-dgen {row.version}{" "}
+          {row.isAlive && row.version !== row.liveVersions.at(-1) && <Badge tone="warn">old version</Badge>} ·{" "}
           <span class="mono">{row.id.slice(0, 8)}</span>
         </>
       }
