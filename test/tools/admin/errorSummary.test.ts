@@ -7,6 +7,11 @@ import { summarizeError } from "../../../src/internal/tools/admin/display/errorS
 const summarize = (effect: Effect.Effect<unknown, unknown>) =>
   Effect.map(Effect.flip(Effect.sandbox(effect)), (cause) => summarizeError(formatCause(cause)))
 
+it("the line of an error without Effect's wrapper is its first line, unchanged", () => {
+  const line = "TypeError: Cannot read properties of undefined (reading 'id')"
+  assert.strictEqual(summarizeError(`${line}\n    at handler\nCaused by: Error: other`), line)
+})
+
 it.effect("the line of an error has the causes in the place of Effect's wrapper", () =>
   Effect.gen(function*() {
     const error = new TypeError("fetch failed", { cause: new Error("ECONNREFUSED $&") })
