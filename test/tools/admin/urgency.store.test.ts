@@ -4,7 +4,6 @@ import { Array as Arr, Effect, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { localOperator, runMutation } from "../../../src/internal/tools/admin/audit/auditedMutation.ts"
-import { keepMostUrgent } from "../../../src/internal/tools/admin/display/urgency.ts"
 import { jobOperations } from "../../../src/internal/tools/admin/jobs/operations.ts"
 import { decodeNamed } from "../../../src/internal/tools/admin/operation/input.ts"
 import type { Mutation } from "../../../src/internal/tools/admin/operation/operation.ts"
@@ -50,7 +49,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         for (const n of Arr.range(1, 5)) yield* leaveDeadLetter(`account-${n}`)
         yield* Effect.andThen(hostBanks(), leaveFailing("zoe"))
-        assert.deepStrictEqual(yield* listProblems(2), [`Bank ["account-1"]: deadLetters`, `Bank ["zoe"]: crashing`])
+        assert.deepStrictEqual(yield* listProblems(2), [
+          `Bank ["account-1"]: deadLetters`,
+          `Bank ["account-2"]: deadLetters`,
+          `Bank ["zoe"]: crashing`
+        ])
         // Once the host has seen that the other servers are idle, the search does not read them.
         const crashing = yield* until(
           transact(Admin.servers.list({ problem: "crashing" })),
@@ -58,9 +61,6 @@ storeSuite((name, backend) => {
         )
         assert.deepStrictEqual(crashing.items.map(({ tuid }) => tuid.text), [`["zoe"]`])
         assert.lengthOf(yield* Stream.runCollect(Admin.servers.listAll({ problem: "deadLetters" })), 5)
-        // Many problems of one kind do not hide another kind that blocks work.
-        const kinds = ["deadLetters", "crashing", "crashing", "crashing", "noHost"]
-        assert.deepStrictEqual(keepMostUrgent(kinds, 2, (kind) => [kind]), ["crashing", "noHost"])
       })
     )
 

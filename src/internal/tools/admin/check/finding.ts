@@ -56,9 +56,10 @@ export interface CheckPage {
   readonly next: Uint8Array | undefined
 }
 
-/** Collects the findings for one subject, up to `MAX_FINDINGS`. */
+/** Collects the findings for one subject. Each kind has its own limit, so that many orphans do not hide an unreadable row. */
 export class Findings {
-  readonly all: Array<Finding> = []
+  readonly #kept: Array<Finding> = []
+  readonly #counts = new Map<FindingKind, number>()
   readonly #scope: Finding["scope"]
   readonly #subject: string
 
@@ -67,11 +68,17 @@ export class Findings {
     this.#subject = subject
   }
 
+  get all(): ReadonlyArray<Finding> {
+    const omissions = [...this.#counts].filter(([, count]) => count > MAX_FINDINGS).map(([kind, count]) =>
+      this.#make("skipped", `further findings of the kind ${kind} were omitted: ${count - MAX_FINDINGS}`)
+    )
+    return [...this.#kept, ...omissions]
+  }
+
   add(kind: FindingKind, problem: string): void {
-    if (this.all.length > MAX_FINDINGS) return
-    const finding: Finding = { kind, scope: this.#scope, subject: this.#subject, problem }
-    const isLast = this.all.length === MAX_FINDINGS
-    this.all.push(isLast ? { ...finding, kind: "skipped", problem: "further findings were omitted" } : finding)
+    const count = (this.#counts.get(kind) ?? 0) + 1
+    this.#counts.set(kind, count)
+    if (count <= MAX_FINDINGS) this.#kept.push(this.#make(kind, problem))
   }
 
   /** Reports a counter that differs from the number of `label` that were found, or `Infinity` if they were too many. */
@@ -81,7 +88,11 @@ export class Findings {
       this.add("counter", `the counter shows ${stored ?? 0} ${label}, but found ${actual}`)
     }
   }
+
+  #make(kind: FindingKind, problem: string): Finding {
+    return { kind, scope: this.#scope, subject: this.#subject, problem }
+  }
 }
 
-/** Maximum number of findings per subject or page. */
+/** Maximum number of findings of one kind per subject or page. */
 const MAX_FINDINGS = 100

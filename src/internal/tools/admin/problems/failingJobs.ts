@@ -6,18 +6,25 @@ import { toDateTime } from "../../../jobs/definition/model.ts"
 import { FailingJobs } from "../../../jobs/storage/failingJobs.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { formatCount } from "../display/format.ts"
 import { toElementRow } from "../display/tupleSyntax.ts"
 import { command, say } from "../display/wording.ts"
+
+/** Each row has an error, so only this many are read to count the other jobs. */
+const MAX_OTHERS = 100
 
 /** Returns one problem for the whole type, because an outage makes all its jobs fail in the same way. */
 export const failingJobProblems = (tx: Attempt, jobType: Tuple.Element) =>
   Effect.map(
-    // The second row only shows whether there are more.
-    FailingJobs.in(tx.prefix, [jobType]).range(tx, { limit: 2, snapshot: true }),
+    FailingJobs.in(tx.prefix, [jobType]).range(tx, { limit: MAX_OTHERS + 2, snapshot: true }),
     (rows) =>
       rows.filter(isIntact).slice(0, 1).map(({ key, value: { error, sinceMillis } }) => {
         const [type, id] = [toElementRow(jobType), toElementRow(key[0])]
-        const jobs = rows.length > 1 ? `The job ${id.text} and others have` : `The job ${id.text} has`
+        const others = formatCount({
+          count: Math.min(rows.length - 1, MAX_OTHERS),
+          isAtLeast: rows.length - 1 > MAX_OTHERS
+        })
+        const jobs = rows.length > 1 ? `The job ${id.text} and others (${others}) have` : `The job ${id.text} has`
         return {
           _tag: "failingJobs",
           subject: { _tag: "JobType", type },

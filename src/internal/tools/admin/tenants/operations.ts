@@ -30,7 +30,10 @@ const searchSignature = {
 export const tenantOperations = {
   problems: Operation.query("tenants.problems", {
     description: "Show everything that needs attention, and what to do about it. Run this first",
-    options: { olderThan, limit: Input.limit(100, 1_000, "Maximum number of stuck servers per definition") },
+    options: {
+      olderThan,
+      limit: Input.limit(100, 1_000, "Problems of each kind per definition, job type and workflow")
+    },
     ownsTransactions: true,
     run: findProblems
   }),

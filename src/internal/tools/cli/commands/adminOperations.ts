@@ -86,8 +86,8 @@ const FLUSH_INTERVAL_MILLIS = 1_000
 /** Maximum number of rows that are printed as one table. */
 const MAX_TABLE_ROWS = 500
 
-/** Prints a list, page by page, followed by the number of rows scanned and the next cursor. */
-const printList = Effect.fnUntraced(
+/** Prints a list, page by page, followed by the number of rows scanned and the next cursor. Returns that cursor. */
+export const printList = Effect.fnUntraced(
   function*(list: Operation.List, input: any, { json, limit }: Flags, bar: ProgressLine) {
     const source = Operation.pages(list, input)
     const { isOutClosed } = yield* CurrentOutput
@@ -95,7 +95,7 @@ const printList = Effect.fnUntraced(
     let scanned = 0
     let shown = 0
     do {
-      if (isOutClosed?.()) return
+      if (isOutClosed?.()) return undefined
       const bounds = { limit: Math.min(limit - shown, MAX_TABLE_ROWS), timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
       const page: ScanPage<unknown> = yield* collect(source, bounds)
       scanned += page.scanned
@@ -108,9 +108,11 @@ const printList = Effect.fnUntraced(
     yield* bar.end
     const emptyNote = shown === 0 && input.cursor === undefined ? list.emptyNote?.(input) : undefined
     if (emptyNote !== undefined) yield* writeNote(emptyNote)
-    if (json) return yield* writeJson({ scanned, cursor: cursor ?? null })
     const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
-    yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
+    yield* json
+      ? writeJson({ scanned, cursor: cursor ?? null })
+      : writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
+    return cursor
   }
 )
 

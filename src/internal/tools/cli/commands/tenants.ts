@@ -66,7 +66,10 @@ const stats = Command.make(
       cursor = nextPage.cursor
     }
     const report = yield* Admin.tenants.problems()
-    const problems = { count: report.items.length, isAtLeast: report.isTruncated }
+    const problems = {
+      count: report.totals.reduce((sum, { count }) => sum + count, 0),
+      isAtLeast: report.hasEndedEarly
+    }
     if (options.json) return yield* writeJson({ at, sizeBytes, definitions, types, workflows, problems })
     yield* writeLine(formatTime(at))
     if (sizeBytes !== undefined) yield* writeLine(`size: ${sizeBytes.toLocaleString("en")} bytes`)

@@ -27,7 +27,7 @@ const MAX_DELAY_MILLIS = 30_000
 /** A result is reused for this multiple of the time that reading takes. */
 const DELAY_FACTOR = 50
 
-/** Maximum number of stuck servers per definition, and of other subjects per kind. */
+/** The number of problems of each kind per definition, job type and workflow. */
 const MAX_SUBJECTS = 25
 
 /** Maximum number of definitions that the list of servers offers as a filter. */

@@ -34,7 +34,8 @@ const readTotals = Effect.fnUntraced(function*(row: Omit<DefinitionRow, "sizeByt
   const candidates = adaptively(SERVERS_PER_PAGE, serverPageReader({ definition: name, candidates: true }))
   const { cursor, items } = yield* collect(candidates, { timeLimitMillis, scanLimit: MAX_SERVERS })
   const sum = (count: (row: ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)
-  const oldestAt = Math.min(...items.map((row) => row.oldestAt?.epochMilliseconds ?? Infinity))
+  const sentMillis = (row: ServerRow) => row.oldestAt!.epochMilliseconds
+  const [oldest] = items.filter((row) => row.oldestAt !== undefined).sort((a, b) => sentMillis(a) - sentMillis(b))
   return {
     name,
     hosted: manifest?.hosted,
@@ -46,7 +47,8 @@ const readTotals = Effect.fnUntraced(function*(row: Omit<DefinitionRow, "sizeByt
     waiting: sum((row) => row.queueLength),
     locked: sum((row) => row.lock === undefined ? 0 : 1),
     dead: sum((row) => row.deadLetters),
-    oldestAt: oldestAt === Infinity ? undefined : oldestAt
+    oldestAt: oldest && sentMillis(oldest),
+    oldestTuid: oldest?.tuid.text
   }
 })
 

@@ -3,6 +3,7 @@ import type { FunctionComponent } from "preact"
 import type { IconName } from "./icons.tsx"
 import type { ViewProps } from "./route.ts"
 import { Audit } from "./views/audit.tsx"
+import { CountedWork } from "./views/countedWork.tsx"
 import { Execution } from "./views/execution/execution.tsx"
 import { Indexes } from "./views/indexes.tsx"
 import { Job } from "./views/job.tsx"
@@ -29,6 +30,7 @@ export interface View {
 
 export const VIEWS: ReadonlyArray<View> = [
   { name: "overview", component: Overview, link: { title: "Overview", icon: "overview" } },
+  { name: "work", component: CountedWork, parent: "overview" },
   { name: "servers", component: Servers, link: { title: "Servers", icon: "servers" } },
   { name: "server", component: Server, parent: "servers" },
   { name: "jobs", component: Jobs, link: { title: "Jobs", icon: "jobs" } },

@@ -15,8 +15,8 @@ export type ProblemsPage = Json<Effect.Success<ReturnType<typeof readProblems>>>
 export type Overview = Json<Effect.Success<ReturnType<typeof readOverview>>>
 
 const readProblems = Effect.fnUntraced(function*(context: RunContext) {
-  const { at, isTruncated, items } = yield* context.samples.problems
-  return { now: yield* Clock.currentTimeMillis, at, items, isTruncated }
+  const { at, hasEndedEarly, isTruncated, items, totals } = yield* context.samples.problems
+  return { now: yield* Clock.currentTimeMillis, at, items, totals, isTruncated, hasEndedEarly }
 })
 
 const readOverview = Effect.fnUntraced(function*({ samples }: RunContext) {

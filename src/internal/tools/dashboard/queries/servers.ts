@@ -38,7 +38,7 @@ const countServers = (definitions: ReadonlyArray<string>) =>
   })
 
 const readPage = Effect.fnUntraced(function*(params: Params, context: RunContext) {
-  const { cursor, definition, prefix, problem, startsWith, stuck } = params
+  const { cursor, definition, locked, prefix, problem, queued, startsWith, stuck } = params
   const { names: definitions } = yield* context.samples.names
   const { list } = serverOperations
   const input = yield* Input.decodeCall(list, [{
@@ -48,11 +48,14 @@ const readPage = Effect.fnUntraced(function*(params: Params, context: RunContext
     // An operator who types no prefix may not know that the tuids begin with one, such as "cart".
     anyElement: startsWith !== undefined && parsePrefix(prefix) === undefined,
     problem,
-    stuck: stuck === "1"
+    stuck: stuck === "1",
+    queued: queued === "1",
+    locked: locked === "1"
   }])
   yield* refuseNumbersForStrings(list, input)
   const page = yield* readListPage(list, input as never, { limit: MAX_SERVERS, cursor }, context)
-  const isFiltered = (parsePrefix(prefix) ?? startsWith) !== undefined || stuck === "1" || problem !== undefined
+  const isFiltered = (parsePrefix(prefix) ?? startsWith ?? problem) !== undefined ||
+    [stuck, queued, locked].includes("1")
   const hasPages = cursor !== undefined || page.cursor !== undefined
   const total = hasPages && !isFiltered
     ? yield* countServers(definition === undefined ? definitions : [definition])

@@ -1,11 +1,11 @@
 // The overview: the tenant's problems, then its totals, charts, definitions, job types and workflows.
-import type { ComponentChildren } from "preact"
 import type { Overview as Data } from "../../queries/overview.ts"
 import { usePolled } from "../api.ts"
-import { Age, Card, Count, Loaded, None, Page, ReadAt, Table, Tile } from "../components.tsx"
+import { Age, Card, Count, Loaded, None, Page, ReadAt, Table, Tile, type Tone } from "../components.tsx"
 import { age, boundedCount, number, plural, rate } from "../format.ts"
 import { routeUrl } from "../route.ts"
 import { Charts } from "./charts.tsx"
+import { countWork, type Work, workUrl } from "./countedWork.tsx"
 import { JobTypes } from "./jobTypes.tsx"
 import { TenantProblems } from "./tenantProblems.tsx"
 import { WorkflowTable } from "./workflows.tsx"
@@ -58,8 +58,12 @@ const Tiles = ({ data }: { readonly data: Data }) => {
 
 const ServerTiles = ({ data }: { readonly data: Data }) => {
   const { definitions, now } = data
-  const oldest = Math.min(...definitions.map(({ oldestAt }) => oldestAt ?? Infinity))
-  const oldestMillis = oldest === Infinity ? undefined : Math.max(0, data.definitionsAt - oldest)
+  const [oldest] = definitions
+    .flatMap(({ name, oldestAt, oldestTuid }) =>
+      oldestAt === undefined ? [] : [{ at: oldestAt, server: { definition: name, tuid: oldestTuid } }]
+    )
+    .sort((a, b) => a.at - b.at)
+  const oldestMillis = oldest && Math.max(0, data.definitionsAt - oldest.at)
   const dead = sum(definitions.map((row) => row.dead))
   const locked = sum(definitions.map((row) => row.locked))
   const isComplete = !data.hasMoreDefinitions && definitions.every((row) => row.isComplete)
@@ -83,6 +87,7 @@ const ServerTiles = ({ data }: { readonly data: Data }) => {
         age={readAt}
         value={total(sum(definitions.map((row) => row.waiting)))}
         note={note("in all queues")}
+        href={routeUrl("servers", { queued: "1" })}
       />
       <Tile
         label="Oldest message"
@@ -90,6 +95,7 @@ const ServerTiles = ({ data }: { readonly data: Data }) => {
         value={oldestMillis === undefined ? "none" : age(oldestMillis)}
         tone={oldestMillis !== undefined && oldestMillis > OLD_MESSAGE_MILLIS ? "warn" : "plain"}
         note={note(oldestMillis === undefined ? "nothing is queued" : "since it was sent")}
+        href={oldest ? routeUrl("server", oldest.server) : routeUrl("servers", { queued: "1" })}
       />
       <Tile
         label="Locked"
@@ -97,6 +103,7 @@ const ServerTiles = ({ data }: { readonly data: Data }) => {
         value={total(locked)}
         tone={locked > 0 ? "busy" : "plain"}
         note={note("by locked handlers")}
+        href={routeUrl("servers", { locked: "1" })}
       />
       <Tile
         label="Dead letters"
@@ -104,60 +111,65 @@ const ServerTiles = ({ data }: { readonly data: Data }) => {
         value={total(dead)}
         tone={dead > 0 ? "bad" : "plain"}
         note={note(dead > 0 ? "need attention" : "none")}
-        href={routeUrl("servers", { stuck: "1" })}
+        href={routeUrl("servers", { problem: "deadLetters" })}
       />
     </>
   )
 }
 
 /** Counts the open work of one kind. If some has failed, that number takes its place, so that only a wrong number is red. */
-const WorkTile = ({ failed, hasMore, open, ...tile }: {
-  readonly open: { readonly label: string; readonly count: number; readonly states: string }
-  readonly failed: { readonly label: string; readonly count: number }
+const WorkTile = ({ at, data, failed, hasMore, open }: {
+  readonly data: Data
+  readonly open: { readonly label: string; readonly work: Work; readonly states: string }
+  readonly failed: { readonly label: string; readonly work: Work }
   readonly hasMore: boolean
-  readonly age: ComponentChildren
-  readonly href: string
+  readonly at: number
 }) => {
-  const format = (count: number) => boundedCount({ count, isAtLeast: hasMore })
-  return failed.count === 0
-    ? <Tile {...tile} label={open.label} value={format(open.count)} note={open.states} />
-    : (
-      <Tile
-        {...tile}
-        tone="bad"
-        label={failed.label}
-        value={format(failed.count)}
-        note={`and ${format(open.count)} ${open.states}`}
-      />
-    )
+  const format = (work: Work) => boundedCount({ count: countWork(data, work), isAtLeast: hasMore })
+  const hasFailed = countWork(data, failed.work) > 0
+  const { label, work } = hasFailed ? failed : open
+  return (
+    <Tile
+      label={label}
+      value={format(work)}
+      tone={hasFailed ? "bad" : "plain"}
+      note={hasFailed ? `and ${format(open.work)} ${open.states}` : open.states}
+      age={<ReadAt at={at} now={data.now} />}
+      href={workUrl(data, work)}
+    />
+  )
 }
 
-const JobTile = ({ data: { hasMoreJobs, jobs, jobsAt, now } }: { readonly data: Data }) => (
+const JobTile = ({ data }: { readonly data: Data }) => (
   <WorkTile
-    open={{
-      label: "Jobs",
-      count: sum(jobs.map(({ counts }) => counts.pending + counts.running)),
-      states: "pending or running"
-    }}
-    failed={{ label: "Dead jobs", count: sum(jobs.map(({ counts }) => counts.dead)) }}
-    hasMore={hasMoreJobs}
-    age={<ReadAt at={jobsAt} now={now} />}
-    href={routeUrl("jobs")}
+    data={data}
+    open={{ label: "Jobs", work: "openJobs", states: "pending or running" }}
+    failed={{ label: "Dead jobs", work: "deadJobs" }}
+    hasMore={data.hasMoreJobs}
+    at={data.jobsAt}
   />
 )
 
-const WorkflowTile = ({ data: { hasMoreWorkflows, now, workflows, workflowsAt } }: { readonly data: Data }) => (
+const WorkflowTile = ({ data }: { readonly data: Data }) => (
   <WorkTile
-    open={{
-      label: "Executions",
-      count: sum(workflows.map(({ counts }) => counts.running + counts.suspended)),
-      states: "running or suspended"
-    }}
-    failed={{ label: "Stopped executions", count: sum(workflows.map(({ counts }) => counts.stopped)) }}
-    hasMore={hasMoreWorkflows}
-    age={<ReadAt at={workflowsAt} now={now} />}
-    href={routeUrl("workflows")}
+    data={data}
+    open={{ label: "Executions", work: "openExecutions", states: "running or suspended" }}
+    failed={{ label: "Stopped executions", work: "stoppedExecutions" }}
+    hasMore={data.hasMoreWorkflows}
+    at={data.workflowsAt}
   />
+)
+
+/** A total of a definition, which opens the servers that it counts. */
+const ServersLink = ({ filter, row, ...count }: {
+  readonly row: Data["definitions"][number]
+  readonly filter: Readonly<Record<string, string>>
+  readonly value: number
+  readonly tone?: Tone
+}) => (
+  <a class="subtle" href={routeUrl("servers", { definition: row.name, ...filter })}>
+    <Count {...count} isAtLeast={!row.isComplete} />
+  </a>
 )
 
 const Definitions = ({ data }: { readonly data: Data }) => (
@@ -184,10 +196,10 @@ const Definitions = ({ data }: { readonly data: Data }) => (
           row.hosted === true ? boundedCount(row.ready) : <None key="ready" />,
           row.notificationsPerSecond === undefined ? <None key="notifications" /> : rate(row.notificationsPerSecond),
           row.hosted === true ? <Count key="hosts" value={row.hosts} /> : <None key="hosts" />,
-          <Count key="waiting" value={row.waiting} isAtLeast={!row.isComplete} />,
+          <ServersLink key="waiting" row={row} filter={{ queued: "1" }} value={row.waiting} />,
           <Age key="oldest" at={row.oldestAt} now={data.definitionsAt} />,
-          <Count key="locked" value={row.locked} isAtLeast={!row.isComplete} tone="busy" />,
-          <Count key="dead" value={row.dead} isAtLeast={!row.isComplete} tone="bad" />
+          <ServersLink key="locked" row={row} filter={{ locked: "1" }} value={row.locked} tone="busy" />,
+          <ServersLink key="dead" row={row} filter={{ problem: "deadLetters" }} value={row.dead} tone="bad" />
         ]
       }))}
     />

@@ -1,7 +1,8 @@
 // The paginated list of servers, filtered by definition, tuid and problem.
 import { useRef } from "preact/hooks"
 import { CASE_SENSITIVE } from "../../../admin/display/noMatches.ts"
-import { STUCK_REASONS } from "../../../admin/display/urgency.ts"
+import { isStuckReason, STUCK_REASONS } from "../../../admin/display/urgency.ts"
+import type { ProblemsPage } from "../../queries/overview.ts"
 import type { ServersPage } from "../../queries/servers.ts"
 import { queryPath, usePolled } from "../api.ts"
 import { Card, Loaded, Page, Pager } from "../components.tsx"
@@ -27,13 +28,18 @@ export const Servers = ({ route: { params } }: ViewProps) => {
   // The filter keeps its choices while another page loads.
   const definitions = useRef<ReadonlyArray<string>>([])
   if (data !== undefined) definitions.current = data.definitions
+  const { definition, locked, prefix, problem, queued, startsWith, stuck } = search
+  const listsProblems = stuck === "1" || problem !== undefined
+  // The totals of the kinds cover whole definitions.
+  const showsKinds = listsProblems && (prefix ?? startsWith ?? queued ?? locked) === undefined
   return (
     <Page title="Servers" subtitle="Every server of the tenant, by definition and tuid">
       <Search params={search} definitions={definitions.current} />
       <Card
-        title={search["stuck"] === "1" || search["problem"] ? "Servers that need attention" : "Servers"}
+        title={listsProblems ? "Servers that need attention" : "Servers"}
         note={data && describeCount(data, cursor)}
       >
+        {showsKinds && <Kinds definition={definition} problem={problem} />}
         <Loaded polled={polled}>
           {(data) => (
             <>
@@ -56,6 +62,40 @@ export const Servers = ({ route: { params } }: ViewProps) => {
     </Page>
   )
 }
+
+/** The list is in the order of the tuids, so one kind of problem can fill many pages. This shows all kinds above the first. */
+const Kinds = ({ definition, problem }: Readonly<Record<"definition" | "problem", string | undefined>>) => {
+  const totals = usePolled<ProblemsPage>("problems").data?.totals.filter(({ _tag, owner }) =>
+    isStuckReason(_tag) && owner?._tag === "Definition" && (definition ?? owner.definition) === owner.definition
+  )
+  if (totals === undefined || totals.length === 0) return null
+  const byKind = Map.groupBy(totals, ({ _tag }) => _tag)
+  return (
+    <nav class="tabs" aria-label="Kinds of problems">
+      <a href={routeUrl("servers", { definition, stuck: "1" })} aria-current={problem ? undefined : "page"}>all</a>
+      {STUCK_REASONS.filter((kind) => byKind.has(kind)).map((kind) => {
+        const parts = byKind.get(kind)!
+        const count = parts.reduce((sum, part) => sum + part.count, 0)
+        return (
+          <a
+            key={kind}
+            href={routeUrl("servers", { definition, problem: kind })}
+            aria-current={kind === problem ? "page" : undefined}
+          >
+            {problemName(kind)} ({exact(count)}
+            {parts.some(({ isAtLeast }) => isAtLeast) && "+"})
+          </a>
+        )
+      })}
+    </nav>
+  )
+}
+
+const FLAGS = [
+  ["stuck", "Only servers that need attention"],
+  ["queued", "With messages"],
+  ["locked", "Locked"]
+] as const
 
 const Search = ({ definitions, params }: {
   readonly params: Readonly<Record<string, string>>
@@ -97,14 +137,16 @@ const Search = ({ definitions, params }: {
           {STUCK_REASONS.map((tag) => <option key={tag} value={tag}>{problemName(tag)}</option>)}
         </select>
       </label>
-      <label class="check">
-        <input
-          type="checkbox"
-          checked={params["stuck"] === "1"}
-          onChange={(event) => change({ stuck: event.currentTarget.checked ? "1" : undefined })}
-        />
-        <span>Only servers that need attention</span>
-      </label>
+      {FLAGS.map(([name, title]) => (
+        <label key={name} class="check">
+          <input
+            type="checkbox"
+            checked={params[name] === "1"}
+            onChange={(event) => change({ [name]: event.currentTarget.checked ? "1" : undefined })}
+          />
+          <span>{title}</span>
+        </label>
+      ))}
       <button type="submit" class="button primary">Search</button>
     </form>
   )
