@@ -75,7 +75,9 @@ browserTest(
     yield* Effect.all([press(page, "Dead-letter Book", 1), seeInDialog(page, `"grace"`), confirm(page)])
     yield* until(Tenant.transact(Admin.servers.get("Hotel", tuid)), ({ deadLetters }) => deadLetters === 1)
     for (const [table, guest] of [["Dead letters", "grace"], ["Queue", "ada"]] as const) {
-      yield* browse(() => page.getByRole("table", { name: table }).getByRole("button", { name: "Remove Book" }).click())
+      yield* browse(() =>
+        page.getByRole("group", { name: table, exact: true }).getByRole("button", { name: "Remove Book" }).click()
+      )
       yield* Effect.all([seeInDialog(page, `"${guest}"`), seeInDialog(page, /^It was sent on /)])
       yield* browse(() => page.keyboard.press("Escape"))
     }

@@ -88,8 +88,9 @@ const formatInput = (mutation: Mutation, input: Readonly<Record<string, unknown>
   return texts
 }
 
-const formatSubject = ({ action, definition, message, tuid }: Subject): Trail.AuditRecord["input"] => {
-  const texts = Object.entries({ definition, tuid: tuid && printElement(tuid), message, action })
+const formatSubject = ({ action, definition, isRepeat, message, tuid }: Subject): Trail.AuditRecord["input"] => {
+  const repeat = isRepeat && "sent again, handled once"
+  const texts = Object.entries({ definition, tuid: tuid && printElement(tuid), message, action, repeat })
   return Object.fromEntries(texts.flatMap(([name, text]) => text ? [[name, sanitizeText(text, MAX_FIELD_CHARS)]] : []))
 }
 

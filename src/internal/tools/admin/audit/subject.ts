@@ -19,11 +19,14 @@ import { ServerKeys } from "../../../server/storage/layout/layout.ts"
 import * as Header from "../../../server/storage/rows/header.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type * as Input from "../operation/input.ts"
+import { wouldRepeat } from "../servers/repeats.ts"
 
 /** The server that a mutation changes, and the tag of its message or durable action. */
 export interface Subject extends Partial<Input.Server> {
   readonly message?: string | undefined
   readonly action?: string | undefined
+  /** Whether a cast has the idempotency key of an earlier message, so that the server handles only one of them. */
+  readonly isRepeat?: boolean
 }
 
 type Reader = (tx: Attempt, input: any) => Effect.Effect<Subject>
@@ -42,6 +45,12 @@ const ofMessage = Effect.fnUntraced(function*(tx: Attempt, input: OfServer): Eff
   if (item !== undefined) return { message: tryDecode(item.message)?.tag }
   return lock !== undefined && Bytes.toHex(lock.token) === input.id ? { message: lock.tag } : {}
 })
+
+/** The key itself is private, so the record could not otherwise be told from that of a second message. */
+const ofCast: Reader = (tx, input: Input.Server & { readonly idempotencyKey: unknown }) =>
+  typeof input.idempotencyKey === "string" && validateElement(input.idempotencyKey) === undefined
+    ? Effect.map(wouldRepeat(tx, keysOf(tx, input), input.idempotencyKey), (isRepeat) => ({ isRepeat }))
+    : Effect.succeed({})
 
 const ofDeadLetter: Reader = (tx, input: OfServer) =>
   Effect.map(
@@ -81,6 +90,7 @@ const READERS: Readonly<Record<string, Reader>> = {
   "messages.deadLetter": ofMessage,
   "messages.remove": ofMessage,
   "messages.retry": ofMessage,
+  "servers.cast": ofCast,
   "servers.unlock": (tx, server) => Effect.map(readLock(tx, server), (lock) => ({ message: lock?.tag })),
   "deadLetters.remove": ofDeadLetter,
   "deadLetters.requeue": ofDeadLetter,

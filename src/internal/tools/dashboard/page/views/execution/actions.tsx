@@ -3,6 +3,7 @@ import type { RetryPreview } from "../../../queries/retry.ts"
 import { type Named, titleOf } from "../../executionName.ts"
 import { MutationButton } from "../../mutationButton.tsx"
 import { navigate } from "../../route.ts"
+import { withWarning } from "../../warning.tsx"
 import { RetryButton } from "./retry.tsx"
 import { changing, type ExecutionPage, isFinished } from "./shared.ts"
 
@@ -61,6 +62,7 @@ export const Actions = (
   const { workflow } = data
   const isUnsettled = data.unsettled !== undefined && data.unsettled.settledAt === undefined
   const isOpen = !isFinished(data)
+  const resume = changing(data, "Resumed", { operation: "workflows.resume" })
   const hasOpenParent = !data.parents.every(isFinished)
   return (
     <>
@@ -70,11 +72,13 @@ export const Actions = (
           large
           verb="Resume"
           question={`Resume ${titleOf(data)}?`}
-          {...changing(data, "Resumed", { operation: "workflows.resume" })}
+          {...resume}
+          {...withWarning(resume.body)}
         >
           {isOpen
-            ? "It will run now. Recorded steps do not run again, and a wait that is not over continues."
-            : "It will run again. Recorded steps do not run again."}
+            ? "It will run now. A step without a recorded result runs again, such as one whose failure has stopped the execution. " +
+              "The others do not, and a wait that is not over continues."
+            : "It will run again. A step without a recorded result runs again, but the others do not."}
         </MutationButton>
       )}
       {isOpen && !data.isInterrupting && (
