@@ -156,3 +156,9 @@ test("servers cast refuses JSON that its parser would change", function*(cli) {
   assert.include(yield* cli(`servers cast Desk ada Note {"text":"a","copies":9007199254740993}`), "would be rounded")
   assert.include(yield* cli(`servers cast Desk ada Note {"text":"a","text":"b"}`), "the same field twice")
 })
+
+test("the question of an erasure counts the audit records that it changes", function*(cli) {
+  yield* addDeadJobs("ada", "bob")
+  for (const id of ["ada", "bob"]) yield* cli(`jobs remove mail ${id}`)
+  assert.match(yield* cli("audit erase ada"), /from 1 audit record\..*Erased the id from 1 audit record/s)
+})

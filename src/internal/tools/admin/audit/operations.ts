@@ -27,6 +27,7 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
 import { runTransaction, type ScanPage } from "../operation/scan.ts"
+import { warnOfErasure, warnOfRetention } from "./warnings.ts"
 
 /**
  * The record of a mutation that was requested through the CLI or the dashboard. Its `outcome` is one of:
@@ -169,10 +170,14 @@ const setRetention = Effect.fnUntraced(function*(
   }
 })
 
-const erase = Effect.fnUntraced(function*({ id, onProgress }: { readonly id: string } & Operation.WithProgress) {
-  // A tuid or a job id is recorded with the escapes of JSON.
+/** Returns the pattern of an id as a whole word. A tuid or a job id is recorded with the escapes of JSON. */
+const toWord = (id: string): RegExp => {
   const spellings = [sanitizeText(id), formatJson(id).slice(1, -1)].map(RegExps.escape).join("|")
-  const word = new RegExp(`(?<![\\p{L}\\p{N}])(?:${spellings})(?![\\p{L}\\p{N}])`, "u")
+  return new RegExp(`(?<![\\p{L}\\p{N}])(?:${spellings})(?![\\p{L}\\p{N}])`, "u")
+}
+
+const erase = Effect.fnUntraced(function*({ id, onProgress }: { readonly id: string } & Operation.WithProgress) {
+  const word = toWord(id)
   const withoutId = (record: Trail.AuditRecord) =>
     Trail.keepInput(record, Object.keys(record.input).filter((name) => !word.test(record.input[name]!)))
   const hasId = ({ input }: Trail.AuditRecord) => Object.values(input).some((text) => word.test(text))
@@ -234,6 +239,7 @@ export const auditOperations = {
     arguments: [["retention", Input.duration("Such as \"2200 days\"", Options.finiteDuration(MIN_RETENTION_MILLIS))]],
     hasNoEndpoint: true,
     ownsTransactions: true,
+    warn: ({ retention }) => warnOfRetention(retention),
     confirm: ({ retention }) => `Permanently delete audit records once they are ${formatDuration(retention)} old?`,
     run: setRetention,
     report: (count) => `Set the retention, and deleted ${plural(count, "audit record")}.`
@@ -248,6 +254,7 @@ export const auditOperations = {
     ]],
     hasNoEndpoint: true,
     ownsTransactions: true,
+    warn: ({ id }) => warnOfErasure(toWord(id)),
     confirm: ({ id }) => `Permanently remove ${formatJson(id)} from all audit records?`,
     run: erase,
     report: (count) => `Erased the id from ${plural(count, "audit record")}.`
