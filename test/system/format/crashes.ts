@@ -254,7 +254,67 @@ const calls = Effect.all([
   crashAfter(nameOf(Losses), killBackDoor)
 ])
 
+export const Tour = Workflow.make("Tour", { ...workflow, success: Schema.String, error: Schema.String })
+
+/** While it `isRaining`, the first tour stops beside the second attempt of its call. The other one calls from a finalizer. */
+export const tourWorker = (isRaining: boolean) =>
+  Tour.annotate(Workflow.SuspendOnFailure, true).toLayer(Effect.fnUntraced(function*({ n }) {
+    if (n === 2) return yield* Effect.as(Workflow.addFinalizer(() => callUsher("leave", "exit", "Ask")), "left")
+    yield* Activity.make({ name: "plan", execute: Effect.void })
+    const ask = Effect.provideService(callUsher("ask", "side", "Ask"), Activity.CurrentAttempt, isRaining ? 2 : 1)
+    const walk = Activity.make({
+      name: "walk",
+      error: Schema.String,
+      execute: isRaining ? Effect.fail("rain") : Effect.void
+    })
+    const [answer] = yield* Effect.all([ask, Effect.delay(walk, 100)], { concurrency: 2 })
+    return answer
+  })).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+/** A forced retry has carried the open call of the first tour over its cut. */
+const carriedCall = Effect.andThen(
+  inProcess(Layer.build(tourWorker(true)), ...[1, 2].map((n) => transact(DgenWorkflow.startTx(Tour, { n })))),
+  inProcess(transact(Admin.workflows.retry("Tour", "1", { from: "plan", force: true })))
+)
+
 // --- servers ---
+
+export class Till extends DgenServer.Service<Till>()("Till", {
+  hosted: true,
+  state: Schema.Array(DgenServer.From),
+  messages: {
+    Charge: DgenServer.call({ payload: Schema.Literals(["lost", "later"]), success: Schema.String, locks: true }),
+    Confirm: DgenServer.cast()
+  }
+}) {}
+
+export const tillHost = (onCharge: () => void) =>
+  Till.layerHost(
+    Till.behaviour({
+      init: Effect.succeed([]),
+      handlers: {
+        Charge: (answer, line, { from }) => DgenServer.lock(answer === "later" ? [from] : line),
+        Confirm: (_, line) =>
+          Effect.as(Effect.forEach(line, (from) => Till.replyTo(from, Exit.succeed("paid"))), DgenServer.noReply([]))
+      }
+    }),
+    { deadLetterThreshold: 1, lockTimeout: "1 minute" }
+  ).pipe(Layer.provide(Till.layerLocked({
+    Charge: (answer, line) => {
+      onCharge()
+      return answer === "lost" ? Effect.die("the answer is lost") : Effect.succeed(DgenServer.noReply(line))
+    }
+  })))
+
+/** Returns the reply, or the tag of the error. */
+export const chargeAtTill = (answer: "lost" | "later") =>
+  Till.client({ tuid: ["main"] }).pipe(
+    Effect.flatMap((till) => till.call("Charge", answer, { idempotencyKey: answer })),
+    Effect.catch(({ _tag }) => Effect.succeed(_tag))
+  )
+
+/** Both messages have taken the lock, and so keep their keys. One is a dead letter, and the other has deferred its reply. */
+const lockedKeys = inProcess(Layer.build(tillHost(() => {})), chargeAtTill("lost"), chargeAtTill("later"))
 
 export class Board extends DgenServer.Service<Board>()("Board", {
   hosted: true,
@@ -432,5 +492,7 @@ export const scenario = Effect.all([
   ending,
   places,
   mailboxes,
-  calls
+  calls,
+  carriedCall,
+  lockedKeys
 ])

@@ -50,6 +50,25 @@ const finishRunning = Effect.gen(function*() {
   assert.strictEqual(yield* ada.call("Echo", 100_000, { idempotencyKey: "long" }), Scenario.LARGE)
 })
 
+/** The first attempt of the retried tour must take over the message of the second, and send none. */
+const finishTours = Effect.gen(function*() {
+  const { Tour, usherHost } = Crashes
+  const status = Effect.map(Scenario.transact(Admin.workflows.get("Tour", "1")), ({ status }) => status)
+  yield* eventually(status, "suspended")
+  assert.lengthOf((yield* Scenario.transact(Admin.servers.queue("Usher", ["side"]))).items, 1)
+  const results = Effect.forEach([1, 2], (n) => Tour.execute({ n }))
+  assert.deepStrictEqual(yield* Effect.provide(results, usherHost), ["asked", "left"])
+}).pipe(Effect.provide(Crashes.tourWorker(false)))
+
+/** A repeated charge gets the outcome of its original, and runs no locked handler. */
+const finishCharges = Effect.gen(function*() {
+  let charges = 0
+  yield* Layer.build(Crashes.tillHost(() => void charges++))
+  yield* Scenario.transact(Crashes.Till.castTx("Confirm", { tuid: ["main"] }))
+  const outcomes = yield* Effect.forEach(["lost", "later"] as const, Crashes.chargeAtTill)
+  assert.deepStrictEqual([outcomes, charges], [["DeadLettered", "paid"], 0])
+})
+
 const finishCrashed = Effect.gen(function*() {
   const parts: Array<number> = []
   const [users, guests] = [Crashes.makeUsers("User", true), Crashes.makeUsers("Guest", true)]
@@ -105,6 +124,8 @@ const finishCrashed = Effect.gen(function*() {
       "waiting"
     ])
   }
+  // Nor a carried call, or the idempotency records of messages that have taken the lock.
+  if (items.some(({ workflow }) => workflow === "Tour")) yield* Effect.andThen(finishTours, finishCharges)
   // Nor calls to servers.
   if (items.some(({ workflow }) => workflow === "Visit")) {
     const { killBackDoor, Usher, usherHost, Visit, visitWorker } = Crashes

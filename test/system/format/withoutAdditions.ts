@@ -101,9 +101,9 @@ const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
 
 const isLastFailure = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).includes("%02value%00%02lastFailure/")
 
-/** These workflows and this server of `crashes.ts` exist only for an ending, places, mailboxes and calls, which the first fixture cannot have. */
+/** These workflows and servers of `crashes.ts` exist only for an ending, places, mailboxes, calls and the keys of locks, which the first fixture cannot have. */
 export const isOfLaterWorkflow = ({ key }: Backend.KeyValue): boolean =>
-  /%02(Rental|Booking|Talk|Visit|Usher)%00/.test(Dump.escape(key))
+  /%02(Rental|Booking|Talk|Visit|Tour|Usher|Till)%00/.test(Dump.escape(key))
 
 const EAGER_ACTIONS = /(?<=%02effect-dgen\/durable%00.*%02count%00)%02run%00%02none%00%02running%00$/
 
