@@ -129,7 +129,7 @@ const GATE = [
   ...[unit, slow, bundledIntegration].map(withoutNightly),
   ...[onStore("memory", GATE_SUITES), hostedOnStore("memory", GATE_SUITES)].map(withoutNightly),
   onlyQuick(onStore("postgres", QUICK_SUITES)),
-  withoutNightly(browserOnPostgres(["test/tools/dashboard/audit.integration.test.ts"])),
+  withoutNightly(browserOnPostgres(["test/tools/dashboard/waits.integration.test.ts"])),
   onlyQuick(onStore("sqlite", CORE_SUITES)),
   onlyQuick(onStore("foundationdb-fake", DRIVER_SUITES))
 ]

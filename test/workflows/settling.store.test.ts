@@ -67,7 +67,7 @@ workflowSuite("the work of an unsettled execution", (test) => {
       Effect.gen(function*() {
         yield* Effect.all([startLeaf, startProcess(Child.toLayer(() => child)), startFlow(body), start()])
         const answer = yield* Effect.andThen(untilStatus("stopped"), giveUp)
-        assert.include(formatUnsettled(answer), `Unfinished: ${expected} ${yield* Leaf.executionId({ n: 1 })}`)
+        assert.include(formatUnsettled(answer), `Unfinished: ${expected} "1" (`)
         const { unsettled } = yield* until(
           detailOf(),
           ({ status, unsettled }) => status === "failed" && unsettled!.arrivesUntil === undefined

@@ -157,11 +157,12 @@ const checkExecution = (observed: Observations, n: number, detail: Detail): Read
     const [, first, last = first] = /numbers (\d+)(?: to (\d+))?/.exec(text)!
     return stored.slice(Number(first) - 1, Number(last))
   })
-  const recorded = new Set(detail.steps.items.map(({ name }) => name))
+  const steps = detail.steps.items.filter(({ isCutOff }) => !isCutOff)
+  const recorded = new Set(steps.map(({ name }) => name))
   const problems: Array<string> = []
   if (!["succeeded", "interrupted"].includes(detail.status)) problems.push(`it is ${detail.status}`)
   if ((detail.mailboxes[0]?.sent ?? 0) !== stored.length) problems.push(`its counter differs from ${stored}`)
-  const hasBegun = detail.steps.items.some(({ kind }) => kind !== "deferred")
+  const hasBegun = steps.some(({ kind }) => kind !== "deferred")
   if (n % RECEIVERS.length === RECEIVERS.length - 1 && hasBegun && listed.length > 0) {
     problems.push(`it lists ${listed} in spite of its mask and its close`)
   }

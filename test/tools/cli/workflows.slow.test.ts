@@ -49,6 +49,30 @@ it.live("the CLI shows a mailbox's counts, and a wait for a closed one", () => {
   }).pipe(application(filename, () => Effect.as(body, "") as Body))
 })
 
+it.live("the CLI counts an execution's children, names them by their keys, and lists the failed ones", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = cliFor(filename)
+  const parent = Effect.forEach([1, 2, 3], (n) => Effect.ignore(Flow.execute({ n })))
+  const bodies: ReadonlyArray<Body> = [
+    Effect.as(parent, ""),
+    Effect.succeed(""),
+    Effect.fail("full"),
+    DurableDeferred.await(Gate)
+  ]
+  return Effect.gen(function*() {
+    yield* Flow.execute({ n: 0 }, { discard: true })
+    const shown = yield* until(
+      cli("workflows", "get", "Flow", "0"),
+      (text) => /waits for +child Flow "3" \(suspended\)/.test(text)
+    )
+    assert.match(shown, /children +3: 1 suspended, 1 succeeded, 1 failed/)
+    assert.match(
+      yield* cli("workflows", "children", "Flow", "0", "--status", "failed"),
+      /^.*\nFlow +"2" +failed +\S+ +"full"\n$/
+    )
+  }).pipe(application(filename, ({ n }) => bodies[n]!))
+})
+
 it.live("the CLI lists and shows executions, and interrupts or removes one only after confirmation", () => {
   const filename = path.join(temporaryFolder(), "app.db")
   const cli = cliFor(filename)
@@ -111,7 +135,7 @@ it.live("an operator who follows the refusal of a retry has a refunded order cha
     const retry = cli("workflows", "retry", "Flow", ids[0]!, "--from", "Flow", "--yes")
     assert.match((yield* Effect.flip(retry)).message, /`workflows get`.*`workflows remove`.*onEnd.*from outside/)
     for (const id of ids) {
-      ids.push(.../child +Flow (\w+)/.exec(yield* cli("workflows", "get", "Flow", id))?.slice(1) ?? [])
+      ids.push(.../child +Flow "(\w+)"/.exec(yield* cli("workflows", "get", "Flow", id))?.slice(1) ?? [])
     }
     for (const id of ids.toReversed()) yield* cli("workflows", "remove", "Flow", id, "--yes")
     yield* Flow.execute({ n: 0 })

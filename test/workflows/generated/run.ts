@@ -171,7 +171,7 @@ const readHandover = Effect.fnUntraced(function*(next: Program) {
   const { steps } = yield* Tenant.transact(Admin.workflows.get("Root", yield* Root.executionId({ name: "root" })))
   return {
     findings: yield* checkWorkflows(workersOf(() => Effect.succeed(-1), next)),
-    recorded: steps.items.flatMap(({ kind, name }) => kind === "activity" ? [name] : [])
+    recorded: steps.items.flatMap(({ isCutOff, kind, name }) => kind === "activity" && !isCutOff ? [name] : [])
   }
 })
 

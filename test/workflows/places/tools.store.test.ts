@@ -52,7 +52,9 @@ workflowSuite("the tools and places", (test) => {
       const rows = (yield* listKeys).map(({ due, inProgress, reason }) => [inProgress, due.count, reason?.kind])
       assert.deepStrictEqual(rows, [[4, 2, "maxInProgress"], [1, 0, undefined]])
       const { problem, queued } = yield* get("e")
-      const holders = (yield* Effect.forEach("abcd", idOf)).toSorted().slice(0, 3)
+      const ids = (yield* Effect.forEach("abcd", idOf)).toSorted()
+      assert.deepStrictEqual([queued?.place?.inProgress, queued?.place?.holders.map(({ id }) => id)], [4, ids])
+      const holders = queued!.place!.holders.slice(0, 3).map(({ idempotencyKey }) => `"${idempotencyKey}"`)
       const message = `Waiting for a place of its concurrency key "prod". In progress: ${
         holders.join(", ")
       }, and others.`
@@ -87,7 +89,7 @@ workflowSuite("the tools and places", (test) => {
         ["deadlockedKey", { _tag: "Workflow", workflow: "Deploy" }, []]
       )
       assert.include(problem!.description, `"prod"`)
-      assert.include((yield* get("a+")).queued?.message, `${yield* idOf("a")} (its parent)`)
+      assert.include((yield* get("a+")).queued?.message, `"a" (its parent)`)
       yield* Effect.all([setMaxInProgress(3), until(listKeys, ([key]) => key?.inProgress === 3), untilHeld])
       assert.deepStrictEqual(yield* listProblems, [])
     })

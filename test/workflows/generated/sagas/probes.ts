@@ -17,7 +17,10 @@ const tryRetry = (execution: string, options: RetryOptions) =>
     const { id } = yield* Admin.workflows.get(workflow, execution)
     // The steps of `get` would include an attempt that has failed under `SuspendOnFailure`, which is not recorded.
     const readRecorded = withAttempt((tx) =>
-      Effect.map(readSteps({ tx, address: { workflow, id }, values: false }, 1_000, undefined), ({ items }) => items)
+      Effect.map(
+        readSteps({ tx, address: { workflow, id }, values: false }, { limit: 1_000, cursor: undefined }),
+        ({ items }) => items
+      )
     )
     const before = yield* readRecorded
     const plan = yield* Admin.workflows.retry(workflow, execution, options)

@@ -29,11 +29,13 @@ import type { TimerRecurrence } from "../../../server/storage/agenda/timerRows.t
 import { hasFailed, Records } from "../../../server/storage/idempotency/records.ts"
 import type { ServerManifest } from "../../../server/storage/manifest/manifest.ts"
 import * as Header from "../../../server/storage/rows/header.ts"
+import { OpenCalls } from "../../../server/storage/rows/openCalls.ts"
 import { STATE_LIMIT_BYTES } from "../../../server/storage/state/stateSize.ts"
 import { readTimerPage } from "../../../server/storage/timers/read.ts"
 import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 import { type ReadOptions, toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
+import { type Count, countKeys } from "../operation/counts.ts"
 import type { LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
 import { mayHaveActed } from "./deadLetterAdvice.ts"
@@ -166,6 +168,8 @@ export interface ServerDetail extends ServerRow {
   readonly lockedMessage: MessageRow | undefined
   /** The number of calls that wait for a reply, counted up to 1,000. */
   readonly waitingCalls: number
+  /** The calls of workflow executions that have no reply. `waitingCalls` omits them, and `workflows.callers` lists them. */
+  readonly workflowCalls: Count
   /** When a host next looks at the server's timers. */
   readonly alarmAt: DateTime.Utc | undefined
   /** `undefined` if the definition has no manifest. */
@@ -311,11 +315,12 @@ export const getServer = Effect.fnUntraced(function*(
   const readHeader = Effect.map(tx.get(keys.header, "snapshot"), Header.tryDecode)
   // Each call that waits for a reply has one key in this range, its waiting marker.
   const waiting = Tuple.range([], keys.waiting)
-  const [summary, header, state, calls] = yield* allReads([
+  const [summary, header, state, calls, workflowCalls] = yield* allReads([
     readServerSummary(tx, keys.ref),
     readHeader,
     Effect.flatMap(readHeader, (header) => header ? readWholeState(context, header) : Effect.undefined),
-    tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
+    tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true }),
+    countKeys(tx, OpenCalls.prefixOf(keys))
   ])
   const failing = (yield* Queue.peek(tx, keys, MAX_EXAMINED_MESSAGES)).find(isFailing)
   return {
@@ -326,6 +331,7 @@ export const getServer = Effect.fnUntraced(function*(
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
     waitingCalls: calls.length,
+    workflowCalls,
     // The agenda row stores the alarm: the next time at which the server must be woken.
     alarmAt: toOptionalDateTime(decodeAlarm(yield* tx.get(keys.agenda, "snapshot"))),
     manifest: manifest && toDefinitionInfo(input.definition, manifest)

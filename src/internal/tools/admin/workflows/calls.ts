@@ -1,13 +1,18 @@
 /** Shows an operator where a workflow's call to a server is, and why it has no reply. All reads are bounded snapshot reads. */
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../../base/diagnostics/formatElement.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import * as DeadLetters from "../../../queue/deadLetters.ts"
 import { openCallOf } from "../../../queue/envelope.ts"
+import { rangeForId } from "../../../queue/ids.ts"
+import { DeadLetterRows } from "../../../queue/layout.ts"
 import type { ServerKeys } from "../../../server/storage/layout/layout.ts"
 import * as OpenCalls from "../../../server/storage/rows/openCalls.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type CallTarget, type Receipt, serverKeysOf } from "../../../workflows/storage/serverCalls.ts"
+import { CALL_WAITS } from "../display/callWaits.ts"
 import { publish } from "../display/publish.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { command, say } from "../display/wording.ts"
@@ -38,6 +43,8 @@ export interface CallRow {
   readonly waitsFor: "room" | "handler" | "lock" | "replyTo" | "requeue" | "nothing" | undefined
   /** The id of the dead letter, if that is among the server's oldest 100. */
   readonly deadLetterId: string | undefined
+  /** Present with `deadLetterId`: why the message was dead-lettered, and the cursor of `deadLetters.list` that begins with it. */
+  readonly deadLetter?: { readonly cause: string; readonly cursor: string }
 }
 
 export const toCallRow = (tx: Attempt, name: string, target: CallTarget, waitsFor?: CallRow["waitsFor"]): CallRow => ({
@@ -49,13 +56,16 @@ export const toCallRow = (tx: Attempt, name: string, target: CallTarget, waitsFo
   deadLetterId: undefined
 })
 
-const LETTER_IDS = Symbol.for("effect-dgen/admin/deadCalls")
+const LETTERS = Symbol.for("effect-dgen/admin/deadCalls")
 
-/** Returns the ids of a server's dead letters by those of their open calls. */
-const readLetterIds = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyMap<string | undefined, string>> =>
+/** Returns a server's dead letters by the ids of their open calls. */
+const readLetters = (
+  tx: Attempt,
+  keys: ServerKeys
+): Effect.Effect<ReadonlyMap<string | undefined, DeadLetters.DeadLetterRow>> =>
   Effect.map(
     DeadLetters.page(tx, keys, { limit: MAX_DEAD_LETTERS, cursor: undefined }),
-    ({ items }) => new Map(items.map(({ id, message }) => [openCallOf(message), id]))
+    ({ items }) => new Map(items.map((letter) => [openCallOf(letter.message), letter]))
   )
 
 /**
@@ -63,8 +73,8 @@ const readLetterIds = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyMap
  * have one server, so the transaction reads its dead letters once.
  */
 const findDeadLetter = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, id: string) {
-  const reads = tx.getOrCreateLocal(LETTER_IDS, () => new Map<string, ReturnType<typeof readLetterIds>>())
-  if (!reads.has(keys.prefixString)) reads.set(keys.prefixString, yield* Effect.cached(readLetterIds(tx, keys)))
+  const reads = tx.getOrCreateLocal(LETTERS, () => new Map<string, ReturnType<typeof readLetters>>())
+  if (!reads.has(keys.prefixString)) reads.set(keys.prefixString, yield* Effect.cached(readLetters(tx, keys)))
   return (yield* reads.get(keys.prefixString)!).get(id)
 })
 
@@ -83,25 +93,19 @@ export const readOpenCall = Effect.fnUntraced(function*(
   receipt: Receipt
 ): Effect.fn.Return<CallRow> {
   const keys = serverKeysOf(tx.prefix, receipt)
-  const [call, header, hasLoss, deadLetterId] = yield* allReads([
+  const [call, header, hasLoss, letter] = yield* allReads([
     OpenCalls.read(tx, keys, receipt.id, "snapshot"),
     tx.get(keys.header, "snapshot"),
     OpenCalls.Losses.in(tx.prefix, []).has(tx, [receipt.server, keys.tuid], "snapshot"),
     findDeadLetter(tx, keys, receipt.id)
   ])
   // A lost call is about to fail, which needs no operator.
-  const waitsFor = deadLetterId === undefined ? waitOf(call, header !== undefined || hasLoss) : "requeue"
-  return { ...toCallRow(tx, name, receipt, waitsFor), deadLetterId }
+  if (letter === undefined) return toCallRow(tx, name, receipt, waitOf(call, header !== undefined || hasLoss))
+  const prefix = DeadLetterRows.prefixOf(keys)
+  const cursor = Cursor.encode(rangeForId(prefix, letter.id)!.begin, prefix)
+  const deadLetter = { cause: sanitizeText(letter.cause), cursor }
+  return { ...toCallRow(tx, name, receipt, "requeue"), deadLetterId: letter.id, deadLetter }
 })
-
-const WAITS: Record<CallRow["waitsFor"] & {}, string> = {
-  room: "waits for room in the queue",
-  handler: "queued",
-  lock: "in its locked handler",
-  replyTo: "held until replyTo",
-  requeue: "dead letter",
-  nothing: "deleted with its server"
-}
 
 const formatTarget = ({ definition, tag, tuid }: CallRow): string =>
   `${formatElement(tag)} to ${definition} ${tuid.text}`
@@ -109,7 +113,7 @@ const formatTarget = ({ definition, tag, tuid }: CallRow): string =>
 /** Returns a text such as `"Take" to Seats ["hamlet"], queued`. */
 export const formatCall = (call: CallRow): string => {
   const { deadLetterId, waitsFor } = call
-  const wait = waitsFor === undefined ? "" : `, ${WAITS[waitsFor]}`
+  const wait = waitsFor === undefined ? "" : `, ${CALL_WAITS[waitsFor]}`
   return formatTarget(call) + wait + (deadLetterId === undefined ? "" : ` ${deadLetterId}`)
 }
 

@@ -10,6 +10,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { describeAwaitedEnd, readAwaitedEnd, remedyOfAwaitedEnd } from "../../../workflows/storage/endings.ts"
 import type { Address } from "../../../workflows/storage/layout.ts"
 import { command, join, type Wording } from "../display/wording.ts"
+import { readExecutionRows } from "./list.ts"
 
 /**
  * The interrupted work for which an execution has waited longest.
@@ -23,6 +24,8 @@ export interface EndingRow {
   readonly name: string
   /** The execution id of a child. */
   readonly childId: string | undefined
+  /** The idempotency key of a child, unless its payload has redacted fields. */
+  readonly childIdempotencyKey?: string
   readonly startedAt: DateTime.Utc
   /** What the execution waits for, in one sentence. */
   readonly description: string
@@ -30,22 +33,25 @@ export interface EndingRow {
   readonly remedy: string
 }
 
-export const readEnding = (
+export const readEnding = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address
-): Effect.Effect<(Omit<EndingRow, "remedy"> & { readonly remedy: Wording }) | undefined> =>
-  Effect.map(readAwaitedEnd(tx, address), (found) => {
-    if (found === undefined) return undefined
-    const { end, state } = found
-    const remedy = remedyOfAwaitedEnd(end, state).map((part) =>
-      typeof part === "string" ? part : command(`workflows.${part.verb}`, part.flags)
-    )
-    return {
-      kind: end.kind,
-      name: end.name,
-      childId: end.id,
-      startedAt: toDateTime(end.since),
-      description: sanitizeText(`The execution waits for ${describeAwaitedEnd(end)}.`),
-      remedy: join(remedy, "")
-    }
-  })
+): Effect.fn.Return<(Omit<EndingRow, "remedy"> & { readonly remedy: Wording }) | undefined> {
+  const found = yield* readAwaitedEnd(tx, address)
+  if (found === undefined) return undefined
+  const { end, state } = found
+  const [child] = end.id === undefined ? [] : yield* readExecutionRows(tx, [{ workflow: end.name, id: end.id }])
+  const key = child?.idempotencyKey
+  const remedy = remedyOfAwaitedEnd(end, state).map((part) =>
+    typeof part === "string" ? part : command(`workflows.${part.verb}`, part.flags)
+  )
+  return {
+    kind: end.kind,
+    name: end.name,
+    childId: end.id,
+    ...key && { childIdempotencyKey: key },
+    startedAt: toDateTime(end.since),
+    description: sanitizeText(`The execution waits for ${describeAwaitedEnd(end)}.`),
+    remedy: join(remedy, "")
+  }
+})

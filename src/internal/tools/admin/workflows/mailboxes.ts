@@ -2,7 +2,6 @@
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../../base/diagnostics/formatElement.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { findReserved, fromValueName, RESERVED } from "../../../executions/reservedDeferreds.ts"
 import { closureOf, readSent, readTaken } from "../../../workflows/storage/mailboxes.ts"
 import { publish } from "../display/publish.ts"
 import { command, say } from "../display/wording.ts"
@@ -27,9 +26,6 @@ export interface MailboxRow {
 const isClosed = (reader: Reader, mailbox: string): Effect.Effect<boolean> =>
   Effect.map(readStored(reader, "history", closureOf(mailbox)), (closure) => closure !== undefined)
 
-const mailboxOf = ({ kind, name }: StepRow): string | undefined =>
-  kind === "deferred" && findReserved(name) === RESERVED.mailboxValue ? fromValueName(name).mailbox : undefined
-
 /** Returns the mailboxes that have got a value, or for which the execution waits. */
 export const readMailboxes = Effect.fnUntraced(function*(
   reader: Reader,
@@ -37,7 +33,7 @@ export const readMailboxes = Effect.fnUntraced(function*(
 ): Effect.fn.Return<ReadonlyArray<MailboxRow>> {
   const { address, tx } = reader
   const sent = yield* readSent(tx, address, MAX_MAILBOXES)
-  const names = [...new Set([...sent.keys(), ...waits.flatMap((wait) => mailboxOf(wait) ?? [])])]
+  const names = [...new Set([...sent.keys(), ...waits.flatMap(({ mailbox }) => mailbox?.name ?? [])])]
   return yield* allReads(
     names.slice(0, MAX_MAILBOXES).map((name) =>
       Effect.map(
@@ -52,7 +48,7 @@ export const readClosedProblem = (
   reader: Reader,
   wait: StepRow
 ): Effect.Effect<{ readonly kind: "closedMailbox"; readonly message: string } | undefined> => {
-  const mailbox = mailboxOf(wait)
+  const mailbox = wait.mailbox?.name
   if (mailbox === undefined) return Effect.undefined
   const message = say`The execution waits for a value of the mailbox ${formatElement(mailbox)}, which it has closed, so
     none can arrive. Take nothing after the close. If nothing else ends the wait, end the execution with

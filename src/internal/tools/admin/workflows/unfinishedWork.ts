@@ -21,6 +21,7 @@ import { toQueueJob } from "../../../workflows/durableQueue/jobNames.ts"
 import { keyOfId, type Mark } from "../../../workflows/replay/marks.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { printElement } from "../display/tupleSyntax.ts"
+import { mayShowKeys } from "../shared/workflowLookup.ts"
 
 /**
  * Work that has not finished, and that an execution or one of its descendants has started or joined.
@@ -34,6 +35,8 @@ export interface UnfinishedWork {
   readonly name: string
   /** The id of the execution or the job. */
   readonly id: string
+  /** The idempotency key of an execution, unless its payload has redacted fields. */
+  readonly idempotencyKey?: string
   /** The status of the execution, or the state of the job. */
   readonly status: string
   /**
@@ -222,12 +225,15 @@ export const findUnfinishedWork = Effect.fnUntraced(function*(
   const asked = new Set([...open, ...elements.map(({ starter }) => starter)].flatMap(lineOf))
   const shared = new Set(yield* Effect.filter(asked, (visit) => walk.hasOtherUser(visit), { concurrency: CONCURRENCY }))
   const isShared = (visit: Visit) => lineOf(visit).some((each) => shared.has(each))
+  const workflows = new Set(open.map(({ address }) => address.workflow))
+  const withKeys = yield* Effect.filter(workflows, (name) => mayShowKeys(tx, name), { concurrency: CONCURRENCY })
   return {
     unfinished: [
       ...open.map((visit): UnfinishedWork => ({
         kind: lineOf(visit).some(({ kind }) => kind === "detached") ? "detached" : "child",
         name: sanitizeText(visit.address.workflow),
         id: sanitizeText(visit.address.id),
+        ...visit.state.key && withKeys.includes(visit.address.workflow) && { idempotencyKey: visit.state.key },
         status: visit.state.status,
         isShared: isShared(visit)
       })),

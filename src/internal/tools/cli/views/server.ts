@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
-import { formatAge, formatAgo, formatTime, plural } from "../../admin/display/format.ts"
+import { formatAge, formatAgo, formatCount, formatTime, plural } from "../../admin/display/format.ts"
 import { formatLiveness } from "../../admin/display/status.ts"
 import type { ServerDetail } from "../../admin/servers/detail.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
@@ -43,6 +43,11 @@ const formatDefinition = ({ definition, hosted }: ServerDetail): string => {
   return hosted ? `${definition} (hosted)` : definition
 }
 
+const formatCalls = ({ waitingCalls, workflowCalls }: ServerDetail): string =>
+  workflowCalls.count === 0
+    ? `${waitingCalls} waiting for a reply`
+    : `${waitingCalls} of processes and ${formatCount(workflowCalls)} of workflows waiting: see \`workflows callers\``
+
 const detailFields = (detail: ServerDetail, now: number): ReadonlyArray<Field> => {
   const { alarmAt, lock, lockedMessage: locked, oldestAt, stateVersion } = detail
   const held = lock && `${lock.tag} (${lock.kind}), for ${formatAge(lock.acquiredAt, now)}`
@@ -61,7 +66,7 @@ const detailFields = (detail: ServerDetail, now: number): ReadonlyArray<Field> =
     ["actions", `${detail.pendingActions} pending`],
     ["dead letters", detail.deadLetters],
     ["timers", `${detail.timers}${alarmAt ? `, next alarm at ${formatTime(alarmAt)}` : ""}`],
-    ["calls", `${detail.waitingCalls} waiting for a reply`],
+    ["calls", formatCalls(detail)],
     ["state", stateVersion === undefined ? "none" : `version ${stateVersion}, ${size} of at most ${maxSize} bytes`]
   ]
 }

@@ -34,13 +34,15 @@ export const Card = (props: {
   readonly title: string
   /** Identifies the page that the card shows. When it changes, the card takes the keyboard focus. */
   readonly pageKey?: string
+  /** Whether a link from another view leads to this card, which then takes the focus when it appears. */
+  readonly isTarget?: boolean
   readonly note?: ComponentChildren
   readonly actions?: ComponentChildren
   readonly children?: ComponentChildren
 }) => {
   const id = useId()
   const section = useRef<HTMLElement>(null)
-  const previousKey = useRef(props.pageKey)
+  const previousKey = useRef(props.isTarget ? undefined : props.pageKey)
   useLayoutEffect(() => {
     if (previousKey.current !== props.pageKey) section.current?.focus()
     previousKey.current = props.pageKey

@@ -2,6 +2,7 @@
 import { useEffect, useState } from "preact/hooks"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
+import { type Named, titleOf } from "../executionName.ts"
 import { number, TIME_ZONE } from "../format.ts"
 import { WORKFLOW_FAMILY } from "../links.tsx"
 import { parseFieldText, toFieldText } from "../localTime.ts"
@@ -26,13 +27,20 @@ const TONES: Readonly<Record<Status, Tone>> = {
   interrupted: "warn"
 }
 
-const STATUSES = Object.keys(TONES) as ReadonlyArray<Status>
+export const STATUSES = Object.keys(TONES) as ReadonlyArray<Status>
 
 export const StatusBadges = ({ row }: { readonly row: Pick<ExecutionRow, "status" | "isInterrupting"> }) => (
   <span class="badges">
     <Badge tone={TONES[row.status]}>{row.status}</Badge>
     {row.isInterrupting ? <Badge tone="warn">interrupt requested</Badge> : null}
   </span>
+)
+
+/** Names an execution by its workflow and its key. */
+export const ExecutionLink = ({ execution }: { readonly execution: Named }) => (
+  <a class="mono" href={routeUrl("execution", { workflow: execution.workflow, id: execution.id })}>
+    {titleOf(execution)}
+  </a>
 )
 
 const IdempotencyKey = ({ row: { id, idempotencyKey: key, workflow } }: { readonly row: ExecutionRow }) =>

@@ -2,12 +2,13 @@
 // changes something else than the execution, such as a dead job, has its button here.
 import type { RetryPreview } from "../../../queries/retry.ts"
 import { AdminText, namesOperation, withKeysOf, wordsOf } from "../../adminText.tsx"
-import { button, type Controls } from "../../controls.ts"
+import { button, type Control, type Controls } from "../../controls.ts"
 import { titleOf } from "../../executionName.ts"
 import { jobUrl } from "../../links.tsx"
 import { MutationButton } from "../../mutationButton.tsx"
 import { routeUrl } from "../../route.ts"
 import { withWarning } from "../../warning.tsx"
+import { deadLetterUrl } from "../server/callers.tsx"
 import { PauseButton } from "../workflows.tsx"
 import { RetryButton } from "./retry.tsx"
 import type { ExecutionPage } from "./shared.ts"
@@ -19,11 +20,25 @@ const OF_JOB: Controls = {
   "jobs.resume": button("Resume the workflow")
 }
 
+const onServer = (label: string): Control => ({
+  kind: "button",
+  label: `"${label}" on the server's page`,
+  isPhrase: true
+})
+
+const OF_PROBLEM: Controls = {
+  ...OF_JOB,
+  "deadLetters.remove": onServer("Remove"),
+  "deadLetters.requeue": onServer("Requeue")
+}
+
 const RemedyButton = ({ data }: { readonly data: ExecutionPage }) => {
   const { job, kind } = data.problem!
   if (namesOperation(wordsOf(data.problem!, "message"), "jobs.resume")) {
     return <PauseButton verb="Resume the workflow" row={{ name: data.workflow, isPaused: true }} />
   }
+  const deadCall = data.waits.find(({ call }) => call?.waitsFor === "requeue")?.call
+  if (kind === "call" && deadCall !== undefined) return <a href={deadLetterUrl(deadCall)}>Show the dead letter</a>
   if (job === undefined) return null
   return kind === "noJob"
     ? (
@@ -81,7 +96,9 @@ const EndingAdvice = ({ ending }: { readonly ending: NonNullable<ExecutionPage["
   <p class="problem execution-problem">
     {ending.description} <AdminText text={wordsOf(ending, "remedy")} />{" "}
     {ending.childId !== undefined && (
-      <a href={routeUrl("execution", { workflow: ending.name, id: ending.childId })}>Show the child</a>
+      <a href={routeUrl("execution", { workflow: ending.name, id: ending.childId })}>
+        Show the child{ending.childIdempotencyKey && ` ${ending.childIdempotencyKey}`}
+      </a>
     )}
   </p>
 )
@@ -90,7 +107,7 @@ export const Advice = ({ data, retry }: { readonly data: ExecutionPage; readonly
   <>
     {data.problem && (
       <p class="problem execution-problem">
-        <AdminText text={withKeysOf([data], wordsOf(data.problem, "message"))} controls={OF_JOB} />{" "}
+        <AdminText text={withKeysOf([data], wordsOf(data.problem, "message"))} controls={OF_PROBLEM} />{" "}
         <RemedyButton data={data} />
       </p>
     )}

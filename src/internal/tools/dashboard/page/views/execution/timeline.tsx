@@ -1,7 +1,9 @@
 // The timeline of an execution: one page of its recorded steps, and then those that are open, as bars on one time axis.
 // Each row also has its times as text, for screen readers and because the axis can be shortened.
 import { useLayoutEffect, useRef, useState } from "preact/hooks"
-import { useOperation } from "../../api.ts"
+import { CUT_OFF_ADVICE } from "../../../../admin/display/steps.ts"
+import type { Responses } from "../../../api/types.ts"
+import { queryPath, usePolled } from "../../api.ts"
 import {
   Badge,
   Card,
@@ -59,17 +61,32 @@ const isOf = (step: Step) => ({ attempt, name }: Pick<Step, "attempt" | "name">)
 const endOf = ({ endedAt, startedAt }: Step, data: ExecutionPage): number =>
   Math.max(startedAt, endedAt ?? (isFinished(data) ? data.updatedAt : data.now))
 
-export const Timeline = ({ cursor, data }: { readonly data: ExecutionPage; readonly cursor: string | undefined }) => {
+export const Timeline = ({ cursor, data, withoutChildren }: {
+  readonly data: ExecutionPage
+  readonly cursor: string | undefined
+  /** It is `undefined` while the children are being counted. */
+  readonly withoutChildren: boolean | undefined
+}) => {
   const { id, workflow } = data
-  const { data: page, failed } = useOperation("workflows.steps", { workflow, id, cursor, limit: MAX_STEPS })
-  const [recorded, open] = [page?.items ?? [], [...data.activities, ...data.waits]]
+  const path = queryPath("workflows.steps", { workflow, id, cursor, withoutChildren, limit: MAX_STEPS })
+  const { data: page, failed } = usePolled<Responses["workflows.steps"]>(
+    withoutChildren === undefined ? undefined : path
+  )
+  const open = [...data.activities, ...data.waits].filter(({ kind }) => !withoutChildren || kind !== "child")
+  // An activity that was cut off can run again under its name.
+  const recorded = (page?.items ?? []).filter((step) => !step.isCutOff || !data.activities.some(isOf(step)))
   const hasSteps = recorded.length + open.length + data.failures.length > 0
   return (
-    <Card title="Timeline" note={`from ${absoluteTime(data.startedAt)}`} pageKey={cursor ?? ""}>
+    <Card
+      title="Timeline"
+      note={`from ${absoluteTime(data.startedAt)}${withoutChildren ? ", without the children" : ""}`}
+      pageKey={cursor ?? ""}
+    >
       {page === undefined ? <Loading failed={failed} /> : <StaleWarning failed={failed} />}
       {page && hasSteps
         ? <Chart data={data} recorded={recorded} open={open} />
         : page && <p class="empty">No step has been recorded.</p>}
+      {recorded.some(({ isCutOff }) => isCutOff) && <p class="pager muted" role="note">{CUT_OFF_ADVICE}</p>}
       {page && (cursor ?? page.cursor) && (
         <Pager
           first={cursor && routeUrl("execution", { workflow, id })}
@@ -134,7 +151,7 @@ const Axis = ({ axis, endsNow }: { readonly axis: TimeAxis; readonly endsNow: bo
 
 const outcomeOf = (step: Step, data: ExecutionPage): { label: string; tone: Tone } => {
   const { exit, kind } = step
-  if (exit !== undefined) return { label: exit.outcome, tone: TONES[exit.outcome] }
+  if (exit !== undefined) return { label: step.isCutOff ? "cut off" : exit.outcome, tone: TONES[exit.outcome] }
   if (data.failures.some(isOf(step)) && !data.activities.some(isOf(step))) return { label: "failed", tone: "bad" }
   if (isFinished(data)) return { label: "unfinished", tone: "plain" }
   if (step.call?.waitsFor === "requeue") return { label: "dead letter", tone: "bad" }
@@ -161,15 +178,15 @@ const Row = ({ attempts, axis, data }: {
   readonly data: ExecutionPage
 }) => {
   const last = attempts.at(-1)!
-  const { attempt = 1, call, childId: id, childIdempotencyKey: idempotencyKey, kind, name } = last
+  const { attempt = 1, call, childId: id, childIdempotencyKey: idempotencyKey, kind, mailbox, name } = last
   const { label, tone } = outcomeOf(last, data)
   const failure = data.failures.find((each) => kind === "activity" && each.name === name)
   const start = formatStart(attempts[0]!, data)
   return (
     <li>
       <span class="timeline-name">
-        <span class="muted">{kind}</span> {id === undefined ?
-          <span class="mono">{call?.name ?? name}</span> :
+        <span class="muted">{mailbox ? "mailbox" : kind}</span> {id === undefined ?
+          <span class="mono">{mailbox ? `${mailbox.name}, value ${mailbox.number}` : call?.name ?? name}</span> :
           (
             <a class="mono" href={routeUrl("execution", { workflow: name, id })}>
               {name} {executionName({ id: `${id.slice(0, SHORT_ID_LENGTH)}…`, idempotencyKey })}
@@ -177,7 +194,7 @@ const Row = ({ attempts, axis, data }: {
           )}
         {call && (
           <span class="muted">
-            {` ${call.tag} to `}
+            {`: ${call.tag} to `}
             <a class="mono" href={routeUrl("server", { definition: call.definition, tuid: call.tuid.text })}>
               {call.definition} {call.tuid.text}
             </a>

@@ -35,7 +35,7 @@ const UnfinishedWork = ({ rows }: { readonly rows: Unsettled["unfinished"] }) =>
         : routeUrl("execution", { workflow: name, id })
       return {
         key: `${name} ${id}`,
-        cells: [`${kind} ${name}`, <a class="mono" href={url}>{id}</a>, status, describeSharing(work)]
+        cells: [`${kind} ${name}`, <a class="mono" href={url}>{executionName(work)}</a>, status, describeSharing(work)]
       }
     })}
   />

@@ -8,6 +8,7 @@ import { ProcessLink } from "../../links.tsx"
 import { routeUrl, type ViewProps } from "../../route.ts"
 import { Health } from "../serverTable.tsx"
 import { StartedExecutions } from "../workflows.tsx"
+import { Callers } from "./callers.tsx"
 import { CastButton } from "./cast.tsx"
 import { KillButton } from "./kill.tsx"
 import { DurableActions, Events, History, Timers } from "./lists.tsx"
@@ -20,7 +21,9 @@ const NO_MANIFEST_HINT =
   "tenant yet. The application writes the manifest when it starts or hosts a server of this definition."
 
 export const Server = ({ route: { params } }: ViewProps) => {
-  const { data: response, failed } = usePolled<ServerPage>(queryPath("server", { ...params, executions: undefined }))
+  const { data: response, failed } = usePolled<ServerPage>(
+    queryPath("server", { ...params, executions: undefined, callers: undefined })
+  )
   // Keep showing the previous data while another page of one of the server's lists loads.
   const address = JSON.stringify([params["definition"], params["tuid"]])
   const last = useRef<{ readonly address: string; readonly data: ServerPage | undefined } | undefined>(undefined)
@@ -56,6 +59,7 @@ export const Server = ({ route: { params } }: ViewProps) => {
       {manifest === undefined ? <p class="hint" role="note">{NO_MANIFEST_HINT}</p> : null}
       <Problems data={data} />
       <Summary data={data} />
+      {data.server.workflowCalls.count > 0 && <Callers data={data} params={params} />}
       <History data={data} params={params} />
       <State data={data} />
       <Queue data={data} params={params} />
@@ -100,7 +104,10 @@ const Summary = ({ data }: { readonly data: ServerPage }) => {
         <Fact name="Oldest message">
           <Age at={server.oldestAt} now={now} />
         </Fact>
-        <Fact name="Waiting calls">{exact(server.waitingCalls)}</Fact>
+        <Fact name="Waiting calls">
+          {exact(server.waitingCalls + server.workflowCalls.count)}
+          {server.workflowCalls.isAtLeast && "+"}
+        </Fact>
         <Fact name="State size">{stateSize === undefined ? "–" : bytes(stateSize)}</Fact>
         {alarmAt === undefined ? null : (
           <Fact name="Next alarm">

@@ -36,7 +36,13 @@ export const ListCard = (
   const isEmpty = props.isEmpty ?? (items.length === 0)
   const url = (cursor: string | undefined) => routeUrl("server", { ...params, [list]: cursor })
   return (
-    <Card title={title} pageKey={current ?? ""} note={total === 0 ? undefined : exact(total)} actions={props.actions}>
+    <Card
+      title={title}
+      isTarget={params["show"] === list}
+      pageKey={current ?? ""}
+      note={total === 0 ? undefined : exact(total)}
+      actions={props.actions}
+    >
       {isEmpty
         ? <p class="empty">{current === undefined ? props.empty : "None on this page."}</p>
         : props.children}
