@@ -6,7 +6,7 @@ import { writeJob } from "../../../../src/internal/jobs/storage/indexes.ts"
 import { JobRows, type StoredJobRow } from "../../../../src/internal/jobs/storage/row.ts"
 import { actionJobScope, actionJobType } from "../../../../src/internal/server/features/outbox/storage.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
-import { warnOfServer } from "../../../../src/internal/tools/admin/servers/deadActionWarning.ts"
+import { describeLeftOfServer, warnOfServer } from "../../../../src/internal/tools/admin/servers/deadActionWarning.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { makeTests, until } from "../../support.ts"
 
@@ -121,11 +121,16 @@ storeSuite((name, backend) => {
       "the question about a server's dead actions says that none is requeued if one of them needs force",
       Effect.gen(function*() {
         const ask = (force: boolean) =>
-          Tenant.transact(warnOfServer({ definition: "Seat", tuid: [0], force, asOf: undefined }))
+          Effect.flatMap(
+            Tenant.transact(warnOfServer({ definition: "Seat", tuid: [0], force, asOf: undefined })),
+            ({ find }) => find(() => {}, false)
+          )
         yield* Effect.all([startOutage, toggle(0, 2), drained])
         assert.include(yield* ask(false), "This requeues 2 durable actions")
         yield* rewriteDead((number, now) => ({ endedAt: number === 1 ? now - MONTH_MILLIS : now }))
         assert.match(String(yield* ask(false)), /requeues none .* dead for over 30 days/)
+        const left = describeLeftOfServer({ definition: "Seat", tuid: [0], force: false, asOf: undefined })
+        assert.include(String(yield* Tenant.transact(left)), "Skipped 2 durable actions")
         assert.include(yield* ask(true), "This requeues 2 durable actions")
       })
     )
