@@ -124,6 +124,7 @@ export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
       if (isComplete) lastFullPass = advanced
       pass = isComplete ? startPass(advanced.number + 1) : advanced
       recordActivity(tenant, "server", definition.name, "maxQueueLength", advanced.total.queueLength)
+      recordActivity(tenant, "server", definition.name, "maxQueueWaitMillis", advanced.total.oldestMillis)
       setGauges(source, {
         queueLength: Math.max(lastFullPass.total.queueLength, pass.total.queueLength),
         oldestMillis: Math.max(lastFullPass.total.oldestMillis, pass.total.oldestMillis)

@@ -142,7 +142,7 @@ storeSuite((store, backend) =>
     )
 
     test(
-      "the longest backlog adds up the queues that a running host cannot work off",
+      "the longest backlog and wait cover the queues that a running host cannot work off",
       Effect.gen(function*() {
         const { Till } = till(0)
         yield* inProcess(Effect.gen(function*() {
@@ -155,8 +155,10 @@ storeSuite((store, backend) =>
           }
           yield* Effect.sleep("5 seconds")
         }))
+        // With a host, the result has only what was recorded.
         const recorded = yield* Effect.andThen(host(), totals())
         assert.isAtLeast(recorded.maxQueueLength, 15)
+        assert.isAtLeast(recorded.maxQueueWaitMillis, 2_000)
       })
     )
 

@@ -54,6 +54,8 @@ const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
     })
     for (const [name, group] of Map.groupBy(samples, (_, index) => servers[index]!.definition.name)) {
       recordActivity(tenant, "server", name, "maxQueueLength", sumAll(group.map(({ queueLength }) => queueLength)))
+      const oldestMillis = Math.max(...group.map((sample) => sample.oldestMillis))
+      recordActivity(tenant, "server", name, "maxQueueWaitMillis", oldestMillis)
     }
     return reads + queues.length
   })
