@@ -41,7 +41,7 @@ export const Schedules = ({ route: { params: { cursor } } }: ViewProps) => (
             rows={items.map((row) => ({
               key: `${row.type.text} ${row.name}`,
               cells: [
-                row.name,
+                <span key="name" class="mono">{row.name}</span>,
                 <a key="type" class="mono" href={routeUrl("jobs", { type: row.type.text })}>{row.type.text}</a>,
                 <span key="cron">
                   <code>{row.cron}</code> {row.timeZone}

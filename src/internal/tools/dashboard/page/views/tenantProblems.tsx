@@ -42,8 +42,8 @@ export const TenantProblems = () => {
       note={data && rows.length > 0
         ? (
           <>
-            {exact(rows.length)}
-            {data.isTruncated ? " or more" : ""}, checked <Countdown at={data.at} now={data.now} />
+            {exact(data.totals.reduce((sum, { count }) => sum + count, 0))}
+            {data.hasEndedEarly ? " or more" : ""}, checked <Countdown at={data.at} now={data.now} />
           </>
         )
         : undefined}
