@@ -5,6 +5,7 @@ import { DgenWorkflow, DurableMailbox, Tenant } from "effect-dgen"
 import { Activity, DurableQueue } from "effect/workflow"
 import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { Mailboxes } from "../../../src/internal/workflows/storage/layout.ts"
+import { remoteTenant } from "../../support/remoteLink.ts"
 import { untilTrue } from "../../support/until.ts"
 import { interrupt, result } from "../controlled.ts"
 import {
@@ -79,6 +80,20 @@ workflowSuite("sending to a mailbox", (test) => {
       yield* startFlow(Effect.andThen(awaitGate, Effect.map(close, (values) => values.toSorted().join(""))))
       yield* Effect.forEach([..."abcdeabcde"], (value) => send(value), { concurrency: "unbounded" })
       assert.strictEqual(yield* finish(), "abcde")
+    })
+  )
+
+  test(
+    "concurrent senders of one process share commits, instead of conflicting again and again",
+    Effect.gen(function*() {
+      yield* startFlow(Effect.andThen(awaitGate, Effect.map(close, (values) => `${new Set(values).size}`)))
+      const { context, link } = yield* remoteTenant
+      const sends = Array.from({ length: 30 }, (_, index) => send(`${index % 25}`))
+      const results = yield* Effect.provideContext(Effect.all(sends, { concurrency: "unbounded" }), context)
+      assert.lengthOf(results.flat().filter((result) => result === "duplicate"), 5)
+      // Each commit that is tried has an entry. The first attempts conflict, and the second ones share a few commits.
+      assert.isBelow(link.roundTrips.length, 1.5 * sends.length)
+      assert.strictEqual(yield* finish(), "25")
     })
   )
 

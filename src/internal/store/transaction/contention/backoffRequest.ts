@@ -27,7 +27,7 @@ import * as Counters from "../../../base/encoding/counters.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { isManualClock } from "../../../base/scheduling/scheduler.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
-import type { Attempt, Keyspace, ObjectUse } from "../attempt/attempt.ts"
+import type { Attempt, ContendedObject, Keyspace, ObjectUse } from "../attempt/attempt.ts"
 
 /** Below the default timeout of five seconds, so that the calls that wait during a backoff can still succeed. */
 const MAX_BACKOFF_MILLIS = 3_000
@@ -65,7 +65,7 @@ export const readRequests = (tx: Attempt): Effect.Effect<FoundRequests> => {
   let found: Map<string, BackoffRequest> | undefined
   const reads: Array<Effect.Effect<FoundRequests>> = []
   for (const [id, { isWritten, object }] of tx.contendedObjects) {
-    if (!isWritten) continue
+    if (!isWritten || object.backoff === undefined) continue
     reads.push(Effect.mapEager(tx.get(object.backoff), (value) => {
       const request = decode(value)
       if (request !== undefined) found = (found ?? new Map()).set(id, request)
@@ -87,6 +87,10 @@ export interface Backoff {
 
 /** A server that the transaction uses. `list` is the line of its writers in this process, which share one backoff. */
 type ServerUse = ObjectUse & { readonly list: { backoff: Backoff | undefined } }
+
+type UseWithKey = ServerUse & { readonly object: Required<ContendedObject> }
+
+const hasBackoffKey = (use: ServerUse): use is UseWithKey => use.object.backoff !== undefined
 
 /** The prefix of the ids of a tenant layer's requests. It is the id of the attempt that wrote its first request. */
 const getOwnIds = memoize((_services: Keyspace["services"]): { prefix?: string } => ({}))
@@ -119,6 +123,7 @@ export class Requester {
     if (requests === undefined && !this.#hasRequested) return true
     let mayCommit = true
     for (const [id, { isWritten, list, object }] of servers) {
+      if (object.backoff === undefined) continue
       const request = requests?.get(id)
       if (request === undefined) {
         // An attempt does not read the backoff key of an object that it only reads.
@@ -139,9 +144,11 @@ export class Requester {
     starvedAttemptMillis: () => number,
     onWait: (millis: number) => void
   ): Effect.Effect<void> {
+    const withKeys = servers.filter(hasBackoffKey)
+    if (withKeys.length === 0) return Effect.void
     return Effect.gen({ self: this }, function*() {
       const check = (isBlind: boolean) =>
-        runSeparately((tx) => this.#findOrRequest(tx, servers, starvedAttemptMillis(), isBlind))
+        runSeparately((tx) => this.#findOrRequest(tx, withKeys, starvedAttemptMillis(), isBlind))
       while (true) {
         const wait = (yield* check(false)) ?? (yield* check(true))
         if (wait === undefined || wait.millis === 0) return
@@ -156,7 +163,7 @@ export class Requester {
    * Reads the backoff keys, and writes a request if the transaction starves and need not wait for another. `isBlind`
    * reads without a conflict (invariant 5). Returns how long to wait. `isOwn` says that it has written a request.
    */
-  #findOrRequest(tx: Attempt, servers: ReadonlyArray<ServerUse>, starvedAttemptMillis: number, isBlind: boolean) {
+  #findOrRequest(tx: Attempt, servers: ReadonlyArray<UseWithKey>, starvedAttemptMillis: number, isBlind: boolean) {
     return Effect.gen({ self: this }, function*() {
       const values = yield* allReads(
         servers.map(({ object }) => tx.get(object.backoff, isBlind ? "snapshot" : undefined))
@@ -166,7 +173,7 @@ export class Requester {
       const ticket = this.#ticket ??= version
       const nowMillis = monotonicMillis(this.#clock)
       // The servers that have no request, or one that this transaction may replace.
-      const requestable: Array<ServerUse> = []
+      const requestable: Array<UseWithKey> = []
       let millis = 0
       for (const [index, server] of servers.entries()) {
         const found = decode(values[index])
