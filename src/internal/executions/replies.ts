@@ -3,8 +3,11 @@
  * The process of that transaction may have no workflow engine, so both sides take the stored form from here.
  */
 import * as Effect from "effect/Effect"
+import * as Ranges from "../base/encoding/tuple/ranges.ts"
+import { allReads } from "../base/runtime/eager.ts"
 import { tryLoad } from "../jobs/storage/load.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
+import type { Read } from "../store/transaction/cache/reads.ts"
 import {
   type Address,
   decodeState,
@@ -73,9 +76,25 @@ const isOf = ({ startedAt }: ReplyAddress, state: State | undefined): boolean =>
 /** A terminated execution is unfinished until a worker ends it, but its function receives nothing more. */
 const isListening = (state: State | undefined): boolean => isUnfinished(state) && state.isTerminated !== true
 
-/** Returns, without a read conflict, whether the execution has neither ended nor been removed. */
+/** Returns what `deliver` reads beside the state: the reply itself, the number of signals, and the job that it wakes. */
+const readsOfDelivery = (tx: Attempt, address: ReplyAddress): ReadonlyArray<Read> => {
+  const reply = keyOf(tx, address, "history", ["deferred", address.reply])
+  return [
+    { begin: reply, end: Ranges.endOf(reply), limit: 1, reverse: false },
+    keyOf(tx, address, "signal"),
+    jobScopeOf(tx, address).keys.job(address.id)
+  ]
+}
+
+/**
+ * Returns, without a read conflict, whether the execution has neither ended nor been removed. The reply usually follows
+ * in the same transaction, so its reads share this round trip.
+ */
 export const canReceive = (tx: Attempt, address: ReplyAddress): Effect.Effect<boolean> =>
-  Effect.mapEager(peekState(tx, address), (state) => isListening(state) && isOf(address, state))
+  Effect.mapEager(
+    allReads([peekState(tx, address), tx.prefetch(() => readsOfDelivery(tx, address))]),
+    ([state]) => isListening(state) && isOf(address, state)
+  )
 
 /**
  * Stores a reply and wakes the execution. Returns whether the execution receives it. One that has ended stores

@@ -69,6 +69,18 @@ workflowSuite("costs of calls", (test) => {
     })
   )
 
+  test(
+    "a host reads all rows of a call's execution in one round trip",
+    Effect.gen(function*() {
+      yield* Effect.all([startFlow(add("a")), start(1), untilStatus("suspended", 1)])
+      const { context, link } = yield* remoteTenant
+      yield* Layer.build(Counter.layerHost(counter)).pipe(Effect.provideContext(context))
+      assert.strictEqual(yield* outcomeOf(1), "added")
+      // The others are for the queue, the open call, and the creation of the server.
+      assert.strictEqual(Math.max(...link.roundTrips), 4)
+    })
+  )
+
   test.slow(
     "the round trips of a batch do not grow with its number of calls",
     Effect.gen(function*() {
