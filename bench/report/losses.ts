@@ -10,6 +10,8 @@ const NAMES: Record<string, string> = {
   "SQL, prepared": "prepared SQL",
   "BullMQ, PostgreSQL": "BullMQ on PostgreSQL",
   "BullMQ, Redis": "BullMQ on Redis",
+  "OpenWorkflow, as documented": "OpenWorkflow as documented",
+  "OpenWorkflow, woken at once": "OpenWorkflow woken at once",
   "node:sqlite, group commit": "node:sqlite with group commit"
 }
 

@@ -1,11 +1,10 @@
 import { Effect, Layer, Schema } from "effect"
-import { DgenWorkflow } from "effect-dgen"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { randomUUID } from "node:crypto"
 import { startApplication } from "../support/library.ts"
 import type { Participant } from "../support/load.ts"
-import { queryOnce } from "../support/sql.ts"
-import { executeRepeatedly, type Settings, STEPS } from "./threeSteps.ts"
+import { CONCURRENCY, executeRepeatedly, type OpenQueue, type Settings, STEPS } from "./threeSteps.ts"
 
 const ThreeSteps = Workflow.make("ThreeSteps", {
   payload: { id: Schema.String },
@@ -15,20 +14,32 @@ const ThreeSteps = Workflow.make("ThreeSteps", {
 
 const steps = STEPS.map((name) => Activity.make({ name, success: Schema.Int, execute: Effect.succeed(1) }))
 
-const worker = ThreeSteps.toLayer(Effect.fnUntraced(function*() {
-  let total = 0
-  for (const step of steps) total += yield* step
-  return total
-}))
+const worker = (onEnd?: () => void) =>
+  ThreeSteps.toLayer(Effect.fnUntraced(function*() {
+    let total = 0
+    for (const step of steps) total += yield* step
+    onEnd?.()
+    return total
+  }))
+
+const countStored = Effect.map(
+  Tenant.transact(Admin.workflows.types()),
+  ({ items }) => ({ executions: items[0]!.counts.succeeded })
+)
 
 export const start = async ({ callers, url }: Settings): Promise<Participant> => {
-  const runtime = await startApplication(url, Layer.provideMerge(worker, DgenWorkflow.layer()))
+  const runtime = await startApplication(url, Layer.provideMerge(worker(), DgenWorkflow.layer()))
   return {
     run: executeRepeatedly(callers, () => runtime.runPromise(ThreeSteps.execute({ id: randomUUID() }))),
-    countStored: () =>
-      queryOnce(
-        url,
-        "SELECT count(*)::int AS executions FROM effect_dgen.workflow_executions WHERE status = 'succeeded'"
-      )
+    countStored: () => runtime.runPromise(countStored)
+  }
+}
+
+export const openQueue: OpenQueue = async (url, onEnd) => {
+  const runtime = await startApplication(url, DgenWorkflow.layer({ concurrency: CONCURRENCY }))
+  return {
+    add: () => runtime.runPromise(ThreeSteps.execute({ id: randomUUID() }, { discard: true })),
+    work: (isDrained) => runtime.runPromise(Effect.provide(Effect.promise(() => isDrained), worker(onEnd))),
+    countStored: () => runtime.runPromise(countStored)
   }
 }
