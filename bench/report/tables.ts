@@ -265,7 +265,17 @@ const besideTable = ({ cases }: Results<WidthRound>): string =>
 
 const gapsTable = (results: Results<WidthRound>): string =>
   table(
-    ["Operation", "Store", "Ratio of CPU", "CPU, µs", "Wait, µs", "Round trips", "Rows read", "Reference's CPU, µs"],
+    [
+      "Operation",
+      "Store",
+      "Ratio of CPU",
+      "CPU, µs",
+      "Wait, µs",
+      "Round trips",
+      "Rows read",
+      "Reference's CPU, µs",
+      "Its round trips"
+    ],
     gapsOf(results).sort((a, b) => b.ratio - a.ratio).map(({ medianOf, ratio, store, title }) => [
       title,
       store,
@@ -273,7 +283,7 @@ const gapsTable = (results: Results<WidthRound>): string =>
       ...(["cpuMicros", "waitMicros", "roundTrips", "rows"] as const).map((name) =>
         formatNumber(medianOf("ours", name))
       ),
-      formatNumber(medianOf("reference", "cpuMicros"))
+      ...(["cpuMicros", "roundTrips"] as const).map((name) => formatNumber(medianOf("reference", name)))
     ])
   )
 

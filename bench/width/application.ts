@@ -35,7 +35,7 @@ export const makeItems = (length: number): Array<Item> =>
 export const increase = (item: Item): Item => ({ ...item, quantity: item.quantity + 1 })
 
 /** Emits "done" when the last item of a list has been handled. That item has the quantity 0. */
-export const progress = new EventEmitter()
+export const progress = new EventEmitter().setMaxListeners(0)
 const handle = ({ quantity }: Item) => Effect.sync(() => void (quantity === 0 && progress.emit("done")))
 
 export const BoardState = Schema.Struct({ items: Schema.Array(Item) })

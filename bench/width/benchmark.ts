@@ -42,10 +42,13 @@ export interface WidthRound extends Round {
 /** The time limit for filling the store, and for a round beyond its length. */
 const STEP_SECONDS = 180
 
-const onEachStore = (suite: Settings["suite"], warmUpSeconds: number) =>
+/** The suites of `width` beside its main one. */
+const SUBTITLES: Record<string, string> = { shapes: "workflows", rivals: "beside rivals" }
+
+const onEachStore = (suite: Settings["suite"] | "rivals", warmUpSeconds: number) =>
   ["SQLite", "PostgreSQL"].map((title): Case => ({
-    id: suite === "shapes" ? `shapes-${title.toLowerCase()}` : title.toLowerCase(),
-    title: suite === "shapes" ? `${title}, workflows` : title,
+    id: suite in SUBTITLES ? `${suite}-${title.toLowerCase()}` : title.toLowerCase(),
+    title: suite in SUBTITLES ? `${title}, ${SUBTITLES[suite]}` : title,
     warmUpSeconds,
     contenders: [{
       ...EFFECT_DGEN,
@@ -54,7 +57,7 @@ const onEachStore = (suite: Settings["suite"], warmUpSeconds: number) =>
         const newUrl = () => title === "SQLite" ? newSqliteUrl(environment.folder) : environment.url
         const postmaster = title === "SQLite" ? undefined : environment.postmaster
         const settings = { suite, postmaster, referenceUrl: newUrl() }
-        const module = import.meta.resolve("./participant.ts")
+        const module = import.meta.resolve(suite === "rivals" ? "./rivals.ts" : "./participant.ts")
         const { runAll } = await startProcesses({ ...environment, url: newUrl() }, module, settings)
         await runAll("prepare", undefined, STEP_SECONDS)
         const measure = async (seconds: number): Promise<WidthRound> => {
@@ -68,9 +71,9 @@ const onEachStore = (suite: Settings["suite"], warmUpSeconds: number) =>
   }))
 
 export const width: Benchmark = {
-  about: "The CPU time of each feature through each interface, at two sizes, beside SQL. Rebuilds dist/",
-  packages: [],
-  cases: [...onEachStore("width", 25), ...onEachStore("shapes", 30)]
+  about: "The CPU time of each feature through each interface, at two sizes, beside SQL or a rival. Rebuilds dist/",
+  packages: ["@dbos-inc/dbos-sdk"],
+  cases: [...onEachStore("width", 25), ...onEachStore("shapes", 30), ...onEachStore("rivals", 30)]
 }
 
 export const reads: Benchmark = {
