@@ -2,10 +2,10 @@
 import { spawnSync } from "node:child_process"
 import { join } from "node:path"
 import { installIfNeeded } from "../scripts/install.mjs"
-import { storeResults, writePages } from "./report/page.ts"
+import { storeResults, storeRun, writePages } from "./report/page.ts"
 import { scaleTable } from "./report/scale.ts"
 import { TABLES, UNPUBLISHED_TABLES } from "./report/tables.ts"
-import { parseRules, RULES_HELP, runRules } from "./rules/benchmark.ts"
+import { parseRules, RULES_HELP, runRule } from "./rules/benchmark.ts"
 import { parseScale, runScale, SCALE_HELP } from "./scale/benchmark.ts"
 import { BENCHMARKS, DEFAULTS, helpFor, parseRun } from "./support/commandLine.ts"
 import { openPostgres } from "./support/postgres.ts"
@@ -46,7 +46,10 @@ const measureOne = async (benchmark, givenOptions) => {
   console.error("Preparing PostgreSQL ...")
   const postgres = await openPostgres(options)
   const results = await runBenchmark(benchmark, postgres, options).finally(postgres.close)
-  if (options.shouldPublish) storeResults(benchmark.name, results)
+  if (options.shouldPublish) {
+    if (benchmark.hasSeparateCases) storeRun(benchmark.name, benchmark.cases[0].id, results)
+    else storeResults(benchmark.name, results)
+  }
   console.log(`\n${{ ...TABLES, ...UNPUBLISHED_TABLES }[benchmark.name](results)}\n`)
   return results.cases.every(({ rows }) => rows.every((row) => row.error === undefined))
 }
@@ -84,8 +87,15 @@ const simulateScale = async () => {
   if (options.shouldPublish) writePages()
 }
 
-const simulateRules = () =>
-  wantsHelp ? console.log(RULES_HELP) : runRules(parseOrExit(() => parseRules(args), RULES_HELP))
+const simulateRules = () => {
+  if (wantsHelp) return console.log(RULES_HELP)
+  const { ids, seeds, shouldPublish } = parseOrExit(() => parseRules(args), RULES_HELP)
+  for (const id of ids) {
+    const run = runRule(id, seeds)
+    if (shouldPublish) storeRun("rules", id, run)
+  }
+  if (shouldPublish) writePages()
+}
 
 const countWork = () => {
   if (wantsHelp) return console.log(WORK_HELP)
@@ -111,7 +121,7 @@ const COMMANDS = {
   rules: { about: "A simulation of each adaptive rule, switched on and off", run: simulateRules },
   work: { about: "The function calls and the allocated bytes of a cart, a job and a workflow", run: countWork },
   all: {
-    about: "All published benchmarks, and then scale, in about 90 minutes",
+    about: "All published benchmarks, and then scale, in about two hours",
     run: () => measure(Object.keys(TABLES), { withScale: true })
   },
   page: withoutOptions("Renews the pages and the charts from the stored results", writePages),

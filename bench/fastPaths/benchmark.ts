@@ -1,6 +1,13 @@
 /** Each fast path on and off, in the situation that it exists for (`docs/decisions/0077-fast-paths.md`). */
 import { Client } from "pg"
-import { type Benchmark, type Case, type Contender, EFFECT_DGEN, type Environment } from "../support/benchmark.ts"
+import {
+  type Benchmark,
+  type Case,
+  type Contender,
+  type Delays,
+  EFFECT_DGEN,
+  type Environment
+} from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import type { FleetSettings } from "./fleet.ts"
 import { largeStore } from "./largeStore.ts"
@@ -14,6 +21,7 @@ interface FastPath {
   readonly patch: Patch
   /** The module of the participant, and its settings. */
   readonly load: { readonly module: string; readonly processes: number; readonly [setting: string]: unknown }
+  readonly delays?: Delays
   readonly holdsSnapshot?: boolean
   /** Whether it runs on a store that is larger than PostgreSQL's memory. The participant must then have `fill`. */
   readonly hasLargeStore?: boolean
@@ -56,7 +64,8 @@ export const FAST_PATHS: Record<string, FastPath> = {
   speculate: {
     title: "Speculative reads",
     patch: { file: "store/transaction/reads/speculation.ts", replacements: { "tx.maySpeculate": "false" } },
-    load: servers("counter")
+    load: servers("counter"),
+    delays: { slowSyncMillis: 0, delayMillis: 1 }
   },
   lookAhead: {
     title: "Look-ahead",
@@ -90,7 +99,8 @@ export const FAST_PATHS: Record<string, FastPath> = {
   release: {
     title: "Early release of the lock",
     patch: { file: "backend/postgres/commits/groupCommit.ts", replacements: { ">= MIN_SLOW_FLUSHES": ">= Infinity" } },
-    load: servers("counter", { processes: 4 })
+    load: servers("counter", { processes: 4 }),
+    delays: { slowSyncMillis: 2, delayMillis: 1 }
   },
   prefetch: {
     title: "Prefetching of jobs",
@@ -132,7 +142,7 @@ const holdSnapshot = async ({ cleanUp, url }: Environment) => {
 }
 
 const toCase = ([id, fastPath]: [string, FastPath]): Case => {
-  const { hasLargeStore, holdsSnapshot, load, patch, title, warmUpSeconds = 4 } = fastPath
+  const { delays, hasLargeStore, holdsSnapshot, load, patch, title, warmUpSeconds = 4 } = fastPath
   const startLargeStore = hasLargeStore ? largeStore(load) : undefined
   const start = (module: string): Contender["start"] => async (given) => {
     const environment = await startLargeStore?.(given) ?? given
@@ -140,11 +150,16 @@ const toCase = ([id, fastPath]: [string, FastPath]): Case => {
     return startProcesses(environment, module, { ...load, patch }, load.processes)
   }
   const off = { id: "off", title: "Switched off", start: start(import.meta.resolve("./patch.ts")) }
-  return { id, title, warmUpSeconds, contenders: [{ ...EFFECT_DGEN, start: start(load.module) }, off] }
+  const on = { ...EFFECT_DGEN, start: start(load.module) }
+  return { id, title, warmUpSeconds, fixedOptions: delays, contenders: [on, off] }
 }
 
 export const fastPaths: Benchmark = {
   about: "Each fast path, switched on and off",
   packages: [],
+  hasSeparateCases: true,
+  // In short turns, a change of the machine's speed affects both contenders alike.
+  defaults: { rounds: 10, seconds: 1 },
+  warmsUpOnce: true,
   cases: Object.entries(FAST_PATHS).map(toCase)
 }

@@ -3,17 +3,24 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { drawPlot } from "../../test/support/plot.ts"
 import { LOADS, type OverloadRound } from "../overload/benchmark.ts"
+import type { RuleRun } from "../rules/benchmark.ts"
 import type { ScaleResults } from "../scale/benchmark.ts"
-import type { Results } from "../support/benchmark.ts"
+import type { Results, Runs } from "../support/benchmark.ts"
 import { formatNumber, median } from "../support/statistics.ts"
 import { drawChart } from "./chart.ts"
 import { isOurs, ratesOf } from "./comparison.ts"
+import { fastPathsTable, rulesTable } from "./gains.ts"
 import { listLosses, listSlowerReads } from "./losses.ts"
 import { drawScale, scaleTable } from "./scale.ts"
 import { TABLES } from "./tables.ts"
 
 const root = path.join(import.meta.dirname, "../..")
-export const PAGES = ["docs/reference/benchmarks.md", "bench/README.md", "README.md"]
+export const PAGES = [
+  "docs/reference/benchmarks.md",
+  "bench/README.md",
+  "README.md",
+  "docs/decisions/0077-fast-paths.md"
+]
 const CHARTED = ["carts", "jobs", "bulkJobs", "workflows"]
 const SECTION = /(<!-- generated: (\w+) -->)[^]*?(<!-- end -->)/g
 
@@ -24,9 +31,18 @@ const isPublished = (name: string): boolean => fs.existsSync(path.join(root, `be
 
 export const loadResults = (name: string): Results<any> => JSON.parse(read(`bench/results/${name}.json`))
 
-export const storeResults = (name: string, results: Results | ScaleResults): void => {
+export const storeResults = (name: string, results: Results | ScaleResults | Runs<unknown>): void => {
   const shorten = (_: string, value: unknown) => typeof value === "number" ? Number(value.toFixed(4)) : value
   write(`bench/results/${name}.json`, `${JSON.stringify(results, shorten, 2)}\n`)
+}
+
+const loadRuns = <Run>(name: string): Runs<Run> =>
+  isPublished(name) ? JSON.parse(read(`bench/results/${name}.json`)) : {}
+
+/** Adds a run of one fast path or rule. It keeps the run before, because two runs decide whether a path stays. */
+export const storeRun = (name: "fastPaths" | "rules", id: string, run: Results | RuleRun): void => {
+  const runs = loadRuns(name)
+  storeResults(name, { ...runs, [id]: [...runs[id] ?? [], run].slice(-2) })
 }
 
 /** Leaves out the delays, which the sections of the delayed benchmarks state. */
@@ -103,7 +119,8 @@ const drawOverload = ({ eachSecond }: OverloadRound): string =>
 /** Returns the content that each generated file should have, by its path in the repository. */
 export const renderFiles = (load = loadResults): Record<string, string> => {
   const published = Object.keys(TABLES).filter(isPublished)
-  const casesWithRivals = (name: string) => load(name).cases.filter(({ rows }) => rows.length > 1)
+  const casesOnPostgres = (name: string) =>
+    load(name).cases.filter(({ rows, title }) => rows.length > 1 && !title.endsWith("on SQLite"))
   const footnotes = groupByRun(CHARTED, load).map(({ description }) => description)
   const scale: ScaleResults = JSON.parse(read("bench/results/scale.json"))
   const sections: Record<string, string> = {
@@ -113,7 +130,9 @@ export const renderFiles = (load = loadResults): Record<string, string> => {
     losses: [...listLosses(published.map(load)), ...isPublished("reads") ? listSlowerReads(load("reads")) : []].join(
       "\n"
     ),
-    scale: scaleTable(scale)
+    scale: scaleTable(scale),
+    fastPaths: fastPathsTable(loadRuns("fastPaths")),
+    rules: rulesTable(loadRuns("rules"))
   }
   for (const [name, format] of Object.entries(TABLES)) {
     sections[name] = isPublished(name) ? format(load(name)) : `No results are stored. Run \`npm run bench -- ${name}\`.`
@@ -123,7 +142,7 @@ export const renderFiles = (load = loadResults): Record<string, string> => {
   const files: Record<string, string> = {
     ...Object.fromEntries(PAGES.map((page) => [page, fill(page)])),
     "docs/images/scale.svg": drawScale(scale),
-    "docs/images/benchmark.svg": drawChart(CHARTED.flatMap(casesWithRivals), footnotes)
+    "docs/images/benchmark.svg": drawChart(CHARTED.flatMap(casesOnPostgres), footnotes)
   }
   const spike = load("overload").cases[0]!.rows[0]!.rounds.at(-1)
   if (spike !== undefined) files["docs/images/overload.svg"] = drawOverload(spike)

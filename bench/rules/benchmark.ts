@@ -2,7 +2,9 @@
 import { execFileSync } from "node:child_process"
 import { join } from "node:path"
 import { parseArgs } from "node:util"
+import { describeFigures, type Figures } from "../scale/measure.ts"
 import { parseCount } from "../support/commandLine.ts"
+import { describeCommit } from "../support/run.ts"
 import type { Settings } from "./child.ts"
 
 /** The replacements in `file` switch the rule off. */
@@ -50,26 +52,47 @@ export const RULES_HELP = `npm run bench -- rules [options]
 
 Options:
   --case LIST       Measures only these rules, separated by commas: ${Object.keys(RULES).join(", ")}
-  --seeds N         Each figure is the mean of the seeds from 1 to N. Default: 3`
+  --seeds N         Each figure is the mean of the seeds from 1 to N. Default: 3
+  --publish         Stores the results in bench/results, and renews the table in the decision`
+
+const OPTIONS = {
+  case: { type: "string" },
+  seeds: { type: "string", default: "3" },
+  publish: { type: "boolean", default: false }
+} as const
 
 /** Throws if `args` are invalid. */
 export const parseRules = (args: Array<string>) => {
-  const { values } = parseArgs({ args, options: { case: { type: "string" }, seeds: { type: "string", default: "3" } } })
+  const { values } = parseArgs({ args, options: OPTIONS })
   const ids = values.case?.split(",") ?? Object.keys(RULES)
   const unknown = ids.find((id) => !Object.hasOwn(RULES, id))
   if (unknown !== undefined) throw new Error(`There is no rule "${unknown}"`)
-  return { ids, seeds: parseCount("seeds", values.seeds) }
+  return { ids, seeds: parseCount("seeds", values.seeds), shouldPublish: values.publish }
+}
+
+/** The means over the seeds. If no operation has finished, the rate is 0 and the other figures are `null`. */
+export interface RuleRun {
+  readonly commit: string
+  readonly seeds: number
+  readonly on: Figures
+  readonly off: Figures
 }
 
 /** A process loads the library only once, so each patch needs its own. */
-const simulate = (settings: Settings): string =>
-  String(execFileSync(process.execPath, [join(import.meta.dirname, "child.ts"), JSON.stringify(settings)])).trim()
+const simulate = (label: string, settings: Settings): Figures => {
+  const output = execFileSync(process.execPath, [join(import.meta.dirname, "child.ts"), JSON.stringify(settings)])
+  const figures: Figures = JSON.parse(String(output))
+  console.log(`  ${label.padEnd(5)}${figures.rate === 0 ? "no operation finished" : describeFigures(figures)}`)
+  return figures
+}
 
-export const runRules = ({ ids, seeds }: ReturnType<typeof parseRules>): void => {
-  for (const id of ids) {
-    const { load, patch } = RULES[id]!
-    console.log(`${id}: ${load}`)
-    console.log(`  on:  ${simulate({ load, patches: [], seeds })}`)
-    console.log(`  off: ${simulate({ load, patches: [patch], seeds })}`)
+export const runRule = (id: string, seeds: number): RuleRun => {
+  const { load, patch } = RULES[id]!
+  console.log(`${id}: ${load}`)
+  return {
+    commit: describeCommit(),
+    seeds,
+    on: simulate("on:", { load, patches: [], seeds }),
+    off: simulate("off:", { load, patches: [patch], seeds })
   }
 }

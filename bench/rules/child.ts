@@ -1,4 +1,4 @@
-/** Simulates one load on a patched library, and prints its figures: `node child.ts SETTINGS`. */
+/** Simulates one load on a patched library, and prints its figures as JSON: `node child.ts SETTINGS`. */
 import { enableCompileCache } from "node:module"
 import { type Patch, withPatches } from "../fastPaths/patch.ts"
 import type { RULE_LOADS } from "./loads.ts"
@@ -14,6 +14,5 @@ enableCompileCache()
 
 const { load: title, patches, seeds }: Settings = JSON.parse(process.argv[2]!)
 const load = (await withPatches(patches, () => import("./loads.ts"))).RULE_LOADS[title]
-const { describeFigures, measureMean } = await import("../scale/measure.ts")
-const figures = await measureMean({ ...load, title }, load.processes, seeds)
-console.log(figures.rate === 0 ? "no operation finished" : describeFigures(figures))
+const { measureMean } = await import("../scale/measure.ts")
+console.log(JSON.stringify(await measureMean({ ...load, title }, load.processes, seeds)))

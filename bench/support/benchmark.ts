@@ -47,6 +47,8 @@ export interface Contender {
   readonly start: (environment: Environment, processes: number) => Promise<Running>
 }
 
+export type Delays = Record<"slowSyncMillis" | "delayMillis", number>
+
 /** One workload, on which the contenders take turns. */
 export interface Case {
   /** Selects it on the command line. */
@@ -54,6 +56,8 @@ export interface Case {
   readonly title: string
   /** Default: `WARM_UP_SECONDS`. */
   readonly warmUpSeconds?: number
+  /** Its own delays, in a benchmark with `hasSeparateCases`. They replace those of the command line. */
+  readonly fixedOptions?: Delays | undefined
   readonly contenders: ReadonlyArray<Contender>
 }
 
@@ -64,10 +68,12 @@ export interface Benchmark {
   /** Whether its contenders follow `--processes`. */
   readonly takesProcesses?: boolean
   /** The delays that are part of its definition. They replace those of the command line. */
-  readonly fixedOptions?: Record<"slowSyncMillis" | "delayMillis", number>
+  readonly fixedOptions?: Delays | undefined
+  /** Whether each case is a run of its own, which has its own server and can be published alone. */
+  readonly hasSeparateCases?: boolean
   /** Whether it can be measured only once for each start of a contender. */
   readonly hasOneRound?: boolean
-  /** Whether its warm-up fills the store, and so must not be repeated before each round. */
+  /** Whether no warm-up precedes each round, because the warm-up fills the store, or the turns are short. */
   readonly warmsUpOnce?: boolean
   /**
    * The least time for which a contender is idle before each round, in place of a new warm-up. The contenders of all
@@ -89,6 +95,8 @@ export interface Row<R extends Round = Round> {
 
 export interface CaseResult<R extends Round = Round> {
   readonly title: string
+  /** The machine's load average in the minute before the last round ended. It includes the benchmark's own load. */
+  readonly load?: number
   readonly rows: ReadonlyArray<Row<R>>
 }
 
@@ -102,6 +110,9 @@ export interface Results<R extends Round = Round> {
   readonly seconds: number
   readonly cases: ReadonlyArray<CaseResult<R>>
 }
+
+/** The content of the files of `fastPaths` and `rules`: the latest runs of each case, by its id, the newest last. */
+export type Runs<Run> = Record<string, ReadonlyArray<Run>>
 
 /** V8 needs about this long to optimize the path of a call. */
 export const WARM_UP_SECONDS = 30

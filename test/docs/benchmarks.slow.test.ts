@@ -3,6 +3,7 @@ import { spawnSync } from "node:child_process"
 import { FAST_PATHS } from "../../bench/fastPaths/benchmark.ts"
 import { applyPatch } from "../../bench/fastPaths/patch.ts"
 import { compare } from "../../bench/report/comparison.ts"
+import { fastPathsTable } from "../../bench/report/gains.ts"
 import { describeRun, loadResults, PAGES, renderFiles } from "../../bench/report/page.ts"
 import { TABLES } from "../../bench/report/tables.ts"
 import { RULES } from "../../bench/rules/benchmark.ts"
@@ -39,6 +40,28 @@ it("--help describes every benchmark of the page, and starts none", () => {
 
 it("a benchmark refuses to publish only some of its contenders", () => {
   assert.throws(() => parseRun(["jobs"], ["--publish", "--only", "dgen"]), /every row/)
+})
+
+it("a fast path can be published alone, and has the delays of its own situation", () => {
+  const { benchmarks } = parseRun(["fastPaths"], ["--publish", "--case", "speculate,eager"])
+  assert.deepStrictEqual(benchmarks.map(({ fixedOptions }) => fixedOptions?.delayMillis), [1, undefined])
+  assert.throws(() => parseRun(["fastPaths"], ["--publish", "--only", "off"]), /every row/)
+  assert.throws(() => parseRun(["workflows"], ["--publish", "--case", "many"]), /every row/)
+  assert.throws(() => parseRun(["fastPaths"], ["--url", "postgres://db"]), /leave out --url/)
+})
+
+it("the gain of a fast path compares the rounds that follow each other, in each of its runs", () => {
+  const run = (load: number, ...rates: Array<Array<number>>) => ({
+    ...loadResults("carts"),
+    cases: [{
+      title: "Case",
+      load,
+      rows: rates.map((each) => ({ contender: "", rounds: each.map((rate) => ({ rate, failures: 0 })) }))
+    }]
+  })
+  const table = fastPathsTable({ eager: [run(2, [30, 100, 300], [20, 110, 200]), run(9, [10], [10])] })
+  assert.include(table, "(`eager`) | 1.50×; 1.00× | 2 of 3; 0 of 1 | 100; 10 | 2; 9 |")
+  assert.include(table, "(`guests`) | Not measured |")
 })
 
 it("a benchmark that no page shows refuses to publish", () => {
