@@ -31,7 +31,10 @@ export interface Item extends Chunks.ChunkedValue, ItemHeader {
   readonly message: Uint8Array
 }
 
-const toItem = (keys: QueueKeys, value: Chunks.ChunkedValue): Item => {
+/** What a read of items needs. `allItems` can be narrowed to a part of the queue. */
+type ItemKeys = Pick<QueueKeys, "items" | "allItems">
+
+const toItem = (keys: ItemKeys, value: Chunks.ChunkedValue): Item => {
   const { attempts, crashes, failure, firstSeenMillis, length, retryRequests } = decodeHeader(value.bytes)
   return {
     stamp: stampOf(keys.items, value),
@@ -65,7 +68,7 @@ export const push = (
 /** Returns at most `limit` items from the head of the queue, or from the key `first`. Uses a snapshot read. */
 export const peek = (
   tx: Attempt,
-  keys: QueueKeys,
+  keys: ItemKeys,
   limit: number,
   first?: Uint8Array
 ): Effect.Effect<ReadonlyArray<Item>> =>
@@ -105,7 +108,7 @@ export interface QueueHead {
  * Like `peek`, but bounded in bytes for any `limit`, and reports whether it reached the end. A short queue takes one
  * read.
  */
-export const peekBatch = (tx: Attempt, keys: QueueKeys, limit: number): Effect.Effect<QueueHead> => {
+export const peekBatch = (tx: Attempt, keys: ItemKeys, limit: number): Effect.Effect<QueueHead> => {
   const { begin, end } = keys.allItems
   const readPage = (earlier: ReadonlyArray<KeyValue>, rowLimit: number): Effect.Effect<QueueHead> => {
     const from = earlier.length === 0 ? begin : keyAfter(earlier.at(-1)!.key)

@@ -11,7 +11,7 @@ import { OpenCalls } from "../../../src/internal/server/storage/rows/openCalls.t
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/attempt/service.ts"
 import { until } from "../../support/until.ts"
-import { awaitGate, concurrently, Flow, start, startFlow } from "../observe.ts"
+import { awaitGate, concurrently, detailOf, Flow, start, startFlow } from "../observe.ts"
 import { openGate, workflowSuite } from "../support.ts"
 import * as Bank from "./bank.ts"
 import { AT, bookOf, call, makeWorld, outcomeOf, release, startBank, untilCall } from "./bank.ts"
@@ -124,15 +124,18 @@ workflowSuite("calls beside lost and damaged rows", (test) => {
   )
 
   test(
-    "removing a damaged dead letter fails its call, and spares another dead letter and a locked call",
+    "removing a damaged dead letter fails its call, and spares a locked call and one that its transaction has requeued",
     Effect.gen(function*() {
       const world = yield* startBank({ ...makeWorld(), bug: "throws", provider: Latch.makeUnsafe(false) })
       yield* startFlow((n) => call(n === 3 ? "Charge" : "Pay", `${n}`))
       for (const n of [1, 2, 3]) yield* Effect.andThen(start(n), untilCall(n === 3 ? "lock" : "requeue", n))
       yield* damage(DeadLetterRows)
-      yield* transact(Admin.deadLetters.remove(...AT, (yield* Bank.deadLetters)[0]!.id))
+      const [damaged, other] = yield* Bank.deadLetters
       world.bug = undefined
-      yield* Effect.andThen(Admin.deadLetters.requeueAll(...AT), world.provider.open)
+      yield* transact(
+        Effect.all([Admin.deadLetters.requeue(...AT, other!.id), Admin.deadLetters.remove(...AT, damaged!.id)])
+      )
+      yield* world.provider.open
       const outcomes = yield* Effect.forEach([1, 2, 3], (n) => outcomeOf(n))
       assert.deepStrictEqual(outcomes, ["failed: MessageRemoved", "paid 2", "charged 3"])
     })
@@ -175,9 +178,11 @@ workflowSuite("calls beside lost and damaged rows", (test) => {
   )
 
   test(
-    "tenants check finds a call whose message release 0.2 has removed",
+    "workflows get and tenants check show a call whose message release 0.2 has removed",
     Effect.gen(function*() {
       yield* Effect.andThen(startTwo("Pay", "handler"), removeAsOlderRelease)
+      assert.include((yield* detailOf(1)).problem!.message, "no reply can come")
+      assert.isUndefined((yield* detailOf(2)).problem)
       const id = yield* Flow.executionId({ n: 1 })
       assert.deepStrictEqual(yield* findings, [
         `the message of the call "1" of workflow "Flow", execution "${id}" is lost`

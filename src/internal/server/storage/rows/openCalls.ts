@@ -196,6 +196,10 @@ export const isAwaited = (tx: Attempt, keys: InboxKeys, id: string): Effect.Effe
       (canReceive) => canReceive ? Effect.void : close(tx, keys, id, call, WITHDRAWN)
     ))
 
+/** Whether a call's locked handler has yet to end. */
+export const awaitsLock = ({ hasLocked, isDead, isHeld }: OpenCall): boolean =>
+  hasLocked === true && !isHeld && isDead !== true
+
 export type Change = Partial<Pick<OpenCall, "hasLocked" | "isDead" | "isHeld" | "isImpure" | "isLeaving">>
 
 /**
@@ -206,8 +210,7 @@ export const update = (tx: Attempt, keys: InboxKeys, id: string, change: Change)
   withCall(tx, keys, id, (before, loss) => {
     const call = { ...before, ...change }
     if (call.isHeld !== before.isHeld) OpenCalls.of(keys).clear(tx, keyOf(id, before))
-    const awaitsLock = call.hasLocked === true && !call.isHeld && call.isDead !== true
-    if (call.isLeaving === true && !awaitsLock) return Effect.as(close(tx, keys, id, call, WITHDRAWN), true)
+    if (call.isLeaving === true && !awaitsLock(call)) return Effect.as(close(tx, keys, id, call, WITHDRAWN), true)
     write(tx, keys, id, call, loss)
     return Effect.succeed(true)
   })

@@ -11,7 +11,7 @@ import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 
 /** Returns the range of the items that were enqueued up to and including a version of the store. */
-const itemsThrough = (keys: QueueKeys, version: bigint): Tuple.KeyRange => {
+export const itemsThrough = (keys: QueueKeys, version: bigint): Tuple.KeyRange => {
   const nextStamp = Buffer.alloc(VERSIONSTAMP_BYTES)
   nextStamp.writeBigUInt64BE(version + 1n)
   return { begin: keys.allItems.begin, end: Tuple.pack([new Tuple.Versionstamp(nextStamp)], keys.items) }

@@ -17,6 +17,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/operations/chunks.ts"
 import * as Header from "./header.ts"
 import * as OpenCalls from "./openCalls.ts"
+import { itemsThrough } from "./queueCounters.ts"
 
 type Keys = InboxKeys & QueueKeys & {
   readonly header: Uint8Array
@@ -41,32 +42,42 @@ const readLocked = Effect.fnUntraced(function*(
   return stored === undefined ? [] : [{ message: stored.bytes }]
 })
 
-/** Returns the ids of the calls whose messages are queued, locked or dead letters, or `undefined` if there are too many. */
-export const readIntactCalls = (
+/** The messages of a server, by the ids of their open calls. */
+export interface Messages {
+  /** Its oldest dead letters. */
+  readonly letters: ReadonlyMap<string | undefined, DeadLetters.DeadLetterRow>
+  /** All that are queued, locked or dead letters, or `undefined` if there are too many. */
+  readonly intact: ReadonlySet<string | undefined> | undefined
+}
+
+export const readMessages = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: Keys,
-  maxQueued: number = MAX_QUEUED
-): Effect.Effect<ReadonlySet<string | undefined> | undefined> =>
-  Effect.map(
-    allReads([
-      Queue.peekBatch(tx, keys, maxQueued),
-      DeadLetters.page(tx, keys, { limit: MAX_DEAD_LETTERS, cursor: undefined }),
-      readLocked(tx, keys)
-    ]),
-    ([queued, letters, locked]) =>
-      queued.isEnd && letters.cursor === undefined && locked !== undefined
-        ? new Set([...queued.items, ...letters.items, ...locked].map(({ message }) => openCallOf(message)))
-        : undefined
-  )
+  maxQueued: number
+): Effect.fn.Return<Messages> {
+  // A read of the whole queue would abort a transaction that has added to it.
+  const allItems = itemsThrough(keys, yield* tx.readVersion)
+  const [queued, dead, locked] = yield* allReads([
+    Queue.peekBatch(tx, { items: keys.items, allItems }, maxQueued),
+    DeadLetters.page(tx, keys, { limit: MAX_DEAD_LETTERS, cursor: undefined }),
+    readLocked(tx, keys)
+  ])
+  const letters = new Map(dead.items.map((letter) => [openCallOf(letter.message), letter]))
+  if (!queued.isEnd || dead.cursor !== undefined || locked === undefined) return { letters, intact: undefined }
+  const others = [...queued.items, ...locked].map(({ message }) => openCallOf(message))
+  return { letters, intact: new Set([...letters.keys(), ...others]) }
+})
 
 /** Fails the stranded calls with `MessageRemoved`. Those that it cannot find are left to an operator, whom the tools tell. */
 export const failStrandedCalls = Effect.fnUntraced(function*(tx: Attempt, keys: Keys): Effect.fn.Return<void> {
   const limit = MAX_QUEUED + MAX_DEAD_LETTERS + MAX_FAILED
   const sent = yield* OpenCalls.OpenCalls.of(keys).range(tx, { within: ["sent"], limit, snapshot: true })
-  const intact = sent.length === 0 ? undefined : yield* readIntactCalls(tx, keys)
+  if (sent.length === 0) return
+  const { intact } = yield* readMessages(tx, keys, MAX_QUEUED)
   if (intact === undefined) return
-  const stranded = sent.filter(Table.isIntact).map(({ key }) => key[1]).filter((id) => !intact.has(id))
+  // This transaction cannot read a message that it has sent or requeued itself, but it has then written the call's row.
+  const stranded = sent.filter(Table.isIntact).filter(({ key, rawKey }) => !intact.has(key[1]) && !tx.hasSet(rawKey))
   yield* allReads(
-    stranded.slice(0, MAX_FAILED).map((id) => OpenCalls.answer(tx, keys, id, { reason: "MessageRemoved" }))
+    stranded.slice(0, MAX_FAILED).map(({ key }) => OpenCalls.answer(tx, keys, key[1], { reason: "MessageRemoved" }))
   )
 })

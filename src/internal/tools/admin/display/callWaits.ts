@@ -5,5 +5,5 @@ export const CALL_WAITS = {
   lock: "in its locked handler",
   replyTo: "held until replyTo",
   requeue: "dead letter",
-  nothing: "deleted with its server"
+  nothing: "lost"
 } as const

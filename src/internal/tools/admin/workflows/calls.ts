@@ -4,12 +4,11 @@ import { formatElement } from "../../../base/diagnostics/formatElement.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import * as DeadLetters from "../../../queue/deadLetters.ts"
-import { openCallOf } from "../../../queue/envelope.ts"
 import { rangeForId } from "../../../queue/ids.ts"
 import { DeadLetterRows } from "../../../queue/layout.ts"
 import type { ServerKeys } from "../../../server/storage/layout/layout.ts"
 import * as OpenCalls from "../../../server/storage/rows/openCalls.ts"
+import { type Messages, readMessages } from "../../../server/storage/rows/strandedCalls.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type CallTarget, type Receipt, serverKeysOf } from "../../../workflows/storage/serverCalls.ts"
 import { CALL_WAITS } from "../display/callWaits.ts"
@@ -17,8 +16,8 @@ import { publish } from "../display/publish.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { command, say } from "../display/wording.ts"
 
-/** Number of a server's oldest dead letters among which that of a call is looked for. */
-const MAX_DEAD_LETTERS = 100
+/** A lost message is recognized only in a queue of at most this length, because an execution can call many servers. */
+const MAX_QUEUED = 20
 
 /**
  * A `DgenWorkflow.call`: its name, its server and the tag of its message.
@@ -38,7 +37,7 @@ export interface CallRow {
    * - `lock`: the handler has taken the lock, and the locked handler has not ended.
    * - `replyTo`: the handler has deferred its reply.
    * - `requeue`: the message is a dead letter.
-   * - `nothing`: release 0.2 has killed or terminated the server, so that no reply can come.
+   * - `nothing`: no reply can come, because the call is damaged, or release 0.2 has removed its message or its server.
    */
   readonly waitsFor: "room" | "handler" | "lock" | "replyTo" | "requeue" | "nothing" | undefined
   /** The id of the dead letter, if that is among the server's oldest 100. */
@@ -56,31 +55,19 @@ export const toCallRow = (tx: Attempt, name: string, target: CallTarget, waitsFo
   deadLetterId: undefined
 })
 
-const LETTERS = Symbol.for("effect-dgen/admin/deadCalls")
+const MESSAGES = Symbol.for("effect-dgen/admin/messagesOfCalls")
 
-/** Returns a server's dead letters by the ids of their open calls. */
-const readLetters = (
-  tx: Attempt,
-  keys: ServerKeys
-): Effect.Effect<ReadonlyMap<string | undefined, DeadLetters.DeadLetterRow>> =>
-  Effect.map(
-    DeadLetters.page(tx, keys, { limit: MAX_DEAD_LETTERS, cursor: undefined }),
-    ({ items }) => new Map(items.map((letter) => [openCallOf(letter.message), letter]))
-  )
-
-/**
- * The open call alone would not do, because release 0.2 dead-letters a message without telling it. Hundreds of calls can
- * have one server, so the transaction reads its dead letters once.
- */
-const findDeadLetter = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, id: string) {
-  const reads = tx.getOrCreateLocal(LETTERS, () => new Map<string, ReturnType<typeof readLetters>>())
-  if (!reads.has(keys.prefixString)) reads.set(keys.prefixString, yield* Effect.cached(readLetters(tx, keys)))
-  return (yield* reads.get(keys.prefixString)!).get(id)
+/** Hundreds of calls can have one server, so the transaction reads its messages once. */
+const readMessagesOnce = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys): Effect.fn.Return<Messages> {
+  const reads = tx.getOrCreateLocal(MESSAGES, () => new Map<string, Effect.Effect<Messages>>())
+  if (!reads.has(keys.prefixString)) {
+    reads.set(keys.prefixString, yield* Effect.cached(readMessages(tx, keys, MAX_QUEUED)))
+  }
+  return yield* reads.get(keys.prefixString)!
 })
 
-const waitOf = (call: OpenCalls.OpenCall | undefined, isStored: boolean): CallRow["waitsFor"] => {
-  // A server that holds a call is always stored.
-  if (call === undefined || (call.isHeld && !isStored)) return "nothing"
+const waitOf = (call: OpenCalls.OpenCall | undefined): CallRow["waitsFor"] => {
+  if (call === undefined) return "nothing"
   if (call.isHeld) return "replyTo"
   if (call.isDead === true) return "requeue"
   return call.hasLocked === true ? "lock" : "handler"
@@ -93,14 +80,18 @@ export const readOpenCall = Effect.fnUntraced(function*(
   receipt: Receipt
 ): Effect.fn.Return<CallRow> {
   const keys = serverKeysOf(tx.prefix, receipt)
-  const [call, header, hasLoss, letter] = yield* allReads([
+  const [call, header, loss, { intact, letters }] = yield* allReads([
     OpenCalls.read(tx, keys, receipt.id, "snapshot"),
     tx.get(keys.header, "snapshot"),
-    OpenCalls.Losses.in(tx.prefix, []).has(tx, [receipt.server, keys.tuid], "snapshot"),
-    findDeadLetter(tx, keys, receipt.id)
+    OpenCalls.Losses.in(tx.prefix, []).get(tx, [receipt.server, keys.tuid], "snapshot"),
+    readMessagesOnce(tx, keys)
   ])
-  // A lost call is about to fail, which needs no operator.
-  if (letter === undefined) return toCallRow(tx, name, receipt, waitOf(call, header !== undefined || hasLoss))
+  // The open call alone would not do, because release 0.2 dead-letters or removes a message without telling it.
+  const letter = letters.get(receipt.id)
+  // A server that holds a call is always stored.
+  const isGone = call?.isHeld === true ? header === undefined : intact?.has(receipt.id) === false
+  // After a kill or a termination, the call is about to fail, which needs no operator.
+  if (letter === undefined) return toCallRow(tx, name, receipt, isGone && loss === undefined ? "nothing" : waitOf(call))
   const prefix = DeadLetterRows.prefixOf(keys)
   const cursor = Cursor.encode(rangeForId(prefix, letter.id)!.begin, prefix)
   const deadLetter = { cause: sanitizeText(letter.cause), cursor }
@@ -127,7 +118,7 @@ export const findCallProblem = (
   const message = call.waitsFor === "requeue"
     ? say`${subject} is ${letter}. Fix its cause and requeue it with ${command("deadLetters.requeue")}, or fail the call
       with ${command("deadLetters.remove")}.`
-    : say`${subject} was deleted with its server by release 0.2, so no reply can come. Unless the call has a timeout, end
-      the execution with ${command("workflows.interrupt")}.`
+    : say`${subject} is lost or damaged, or was deleted with its server by release 0.2, so no reply can come. Unless the
+      call has a timeout, end the execution with ${command("workflows.interrupt")}.`
   return publish({ kind: "call", message })
 }
