@@ -1,14 +1,17 @@
 /** Tests that the question of a command says all that will happen, and that its counts are those of the result. */
 import { assert, it } from "@effect/vitest"
 import { Array as Arr, Effect, Layer, Logger, Redacted, Schema, type Scope } from "effect"
-import { Admin, Jobs, SqliteBackend, Tenant } from "effect-dgen"
+import { Admin, DgenWorkflow, Jobs, SqliteBackend, Tenant } from "effect-dgen"
+import { Workflow } from "effect/workflow"
 import * as path from "node:path"
 import { Readable } from "node:stream"
 import { Examples } from "../../../src/internal/tools/admin/operation/examples.ts"
 import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
+import { define, step } from "../../workflows/support.ts"
 import { addDeadAction, addDeadJobs, addDeadLetters, Desk, Mail, readDesk, startDesk, tuid } from "../dashboard/desk.ts"
+import { untilStatus } from "../dashboard/workflowFixture.ts"
 
 const { transact } = Tenant
 
@@ -162,3 +165,34 @@ test("the question of an erasure counts the audit records that it changes", func
   for (const id of ["ada", "bob"]) yield* cli(`jobs remove mail ${id}`)
   assert.match(yield* cli("audit erase ada"), /from 1 audit record\..*Erased the id from 1 audit record/s)
 })
+
+test("a cast that was sent again is marked in the queue and in the audit trail, and is handled once", function*(cli) {
+  const desk = yield* startDesk()
+  const send = (key: string) => cli(`servers cast Desk ada Note {"text":"${key}"} --idempotency-key ${key}`)
+  yield* Effect.andThen(send("handled"), desk.cast("Hold"))
+  const { lock } = yield* until(readDesk, ({ lock }) => lock !== undefined)
+  for (const key of ["queued", "queued", "handled", "other"]) yield* send(key)
+  const marked = (text: string, row: string) =>
+    text.split("\n").filter((line) => line.includes(row)).map((line) => line.includes("sent again"))
+  assert.deepStrictEqual(marked(yield* cli("servers queue Desk ada"), "Note"), [false, true, true, false])
+  assert.deepStrictEqual(marked(yield* cli("audit list"), "servers.cast"), [false, true, true, false, false])
+  yield* transact(Admin.messages.remove("Desk", tuid, lock!.token))
+  assert.deepStrictEqual(yield* desk.call("Read"), ["handled", "queued", "other"])
+})
+
+test("a resume names the failed step that it runs again, and no recorded one", function*(cli) {
+  const Held = define("Held").annotate(Workflow.SuspendOnFailure, true)
+  const log: Array<string> = []
+  const body = Held.toLayer(() => Effect.andThen(step(log, "reserve"), step(log, "charge", Effect.fail("timeout"))))
+  yield* Layer.build(Layer.provide(body, DgenWorkflow.layer()))
+  const { executionId } = yield* transact(DgenWorkflow.startTx(Held, { n: 1 }))
+  yield* untilStatus("Held", executionId, "stopped")
+  assert.match(yield* cli("workflows resume Held 1"), /^This runs the failed step "charge" again\..*\[y\/N].*resumed/s)
+  yield* until(Effect.sync(() => log.length), (length) => length === 3)
+  assert.deepStrictEqual(log, ["reserve", "charge", "charge"])
+})
+
+test("the question counts more dead letters than one page has", function*(cli) {
+  yield* Effect.andThen(startDesk(), addDeadLetters(103))
+  assert.match(yield* cli("dead-letters remove-all Desk ada"), /This removes 103 dead letters\..*Removed 103 /s)
+}, ["slow"])

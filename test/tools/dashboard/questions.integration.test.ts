@@ -1,11 +1,14 @@
 /** What the dialogs say in Chromium before a change, and how the page reads what an operator types. */
 import { assert } from "@effect/vitest"
-import { Effect, Schema } from "effect"
-import { Admin, DgenServer, Tenant } from "effect-dgen"
+import { Effect, Layer, Schema } from "effect"
+import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { Workflow } from "effect/workflow"
 import type { Page } from "playwright-core"
+import { define, step } from "../../workflows/support.ts"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
 import { addDeadJobs, Mail } from "./desk.ts"
 import { tuidParam, until } from "./support.ts"
+import { untilStatus } from "./workflowFixture.ts"
 
 useBrowser()
 
@@ -110,5 +113,28 @@ browserTest(
     for (const route of ["servers?startsWith=ACME-", "search?text=ACME-1"]) {
       yield* Effect.andThen(navigate(route), see(page, "case-sensitive"))
     }
+  })
+)
+
+browserTest(
+  "the queue marks a cast that was sent again, and \"Resume\" names the failed step that it repeats",
+  Effect.gen(function*() {
+    const hotel = yield* startHotel(false)
+    yield* Effect.replicateEffect(hotel.cast("Book", { guest: "ada", nights: [] }, { idempotencyKey: "ada-1" }), 2)
+    const Held = define("Held").annotate(Workflow.SuspendOnFailure, true)
+    yield* Layer.build(
+      Layer.provide(Held.toLayer(() => step([], "charge", Effect.fail("timeout"))), DgenWorkflow.layer())
+    )
+    const { executionId } = yield* Tenant.transact(DgenWorkflow.startTx(Held, { n: 1 }))
+    yield* untilStatus("Held", executionId, "stopped")
+    const { navigate, page } = yield* openPage()
+    yield* Effect.andThen(navigate(`server?definition=Hotel&tuid=${tuidParam(...tuid)}`), see(page, "sent again"))
+    assert.strictEqual(yield* browse(() => page.getByText("sent again, handled once").count()), 1)
+    yield* Effect.andThen(navigate(`execution?workflow=Held&id=${executionId}`), press(page, "Resume"))
+    yield* Effect.all([
+      seeInDialog(page, `This runs the failed step "charge" again.`),
+      confirm(page),
+      see(page, "Resumed")
+    ])
   })
 )

@@ -25,36 +25,29 @@ import { findServer } from "./list.ts"
 
 type Selection = Input.Server & { readonly upTo: string | undefined }
 
+interface Letter {
+  readonly tag: string
+  readonly isRiskyCall: boolean
+  readonly mayHaveActed: boolean
+}
+
 const MAX_NAMED_TAGS = 8
 
-/** Counts the selected dead letters by their tags. A requeue leaves the `riskyCalls`. */
-const surveyDeadLetters = Effect.fnUntraced(function*(selection: Selection, onProgress: (examined: number) => void) {
+const readDeadLetters = Effect.fnUntraced(function*(selection: Selection, limit: number, start: string | undefined) {
   const { definition, upTo } = selection
-  const readPage = Effect.fnUntraced(function*(limit: number, start: string | undefined) {
-    const { keys, tx } = yield* findServer(selection)
-    const manifest = yield* readManifest(tx, definition)
-    const { cursor, items } = yield* DeadLetters.page(tx, keys, { limit, cursor: start })
-    const selected = items.filter((letter) => upTo === undefined || DeadLetters.isUpTo(letter, upTo))
-    const letters = selected.map((letter) => {
-      const { caller, tag = "unreadable" } = tryDecode(letter.message) ?? {}
-      return {
-        tag: sanitizeText(tag),
-        isRiskyCall: DeadLetters.isRiskyCall(letter),
-        mayHaveActed: caller === undefined && mayHaveActed(letter, manifest)
-      }
-    })
-    return { items: letters, cursor: selected.length === 0 ? undefined : cursor }
+  const { keys, tx } = yield* findServer(selection)
+  const manifest = yield* readManifest(tx, definition)
+  const { cursor, items } = yield* DeadLetters.page(tx, keys, { limit, cursor: start })
+  const selected = items.filter((letter) => upTo === undefined || DeadLetters.isUpTo(letter, upTo))
+  const letters = selected.map((letter): Letter => {
+    const { caller, tag = "unreadable" } = tryDecode(letter.message) ?? {}
+    return {
+      tag: sanitizeText(tag),
+      isRiskyCall: DeadLetters.isRiskyCall(letter),
+      mayHaveActed: caller === undefined && mayHaveActed(letter, manifest)
+    }
   })
-  const survey = { riskyCalls: new Tally(), others: new Tally(), all: new Tally(), mayHaveActed: 0 }
-  yield* Stream.runForEach(
-    examineAll(ROWS_AT_A_TIME, readPage, onProgress),
-    ({ isRiskyCall, mayHaveActed, tag }) =>
-      Effect.sync(() => {
-        for (const tally of [survey.all, isRiskyCall ? survey.riskyCalls : survey.others]) tally.add(tag)
-        if (mayHaveActed) survey.mayHaveActed++
-      })
-  )
-  return survey
+  return { items: letters, cursor: selected.length === 0 ? undefined : cursor }
 })
 
 /** Counts messages by their tags. */
@@ -77,28 +70,51 @@ class Tally {
 
 const hasNone = ({ definition, tuid }: Selection): string => `${formatAddress(definition, tuid)} has no dead letters.`
 
-export const warnOfRequeueAll = (selection: Selection): Search =>
-  search((onProgress) =>
-    Effect.map(surveyDeadLetters(selection, onProgress), ({ all, mayHaveActed, others, riskyCalls }) => {
-      if (all.total === 0) return nothingSelected(hasNone(selection), { requeued: 0, callsLeft: 0 })
-      return String(join([
-        `This requeues ${plural(others.total, "dead letter")}.`,
-        others.total > 0 && `By message: ${others}.`,
-        riskyCalls.total > 0 && `It leaves ${plural(riskyCalls.total, "call")} in place: ${riskyCalls}.`,
-        mayHaveActed > 0 &&
-        `They include messages whose handler works outside a transaction (${mayHaveActed.toLocaleString("en")}). Its ` +
-          "side effect may already have happened, and a requeue would then repeat it. Check first whether that work was done."
-      ]))
-    })
-  )
+/** The selected dead letters. A requeue leaves the `riskyCalls`. */
+class Survey {
+  readonly all = new Tally()
+  readonly riskyCalls = new Tally()
+  readonly others = new Tally()
+  mayHaveActed = 0
 
-export const warnOfRemoveAll = (selection: Selection): Search =>
-  search((onProgress) =>
-    Effect.map(surveyDeadLetters(selection, onProgress), ({ all }) =>
-      all.total === 0
-        ? nothingSelected(hasNone(selection))
-        : `This removes ${plural(all.total, "dead letter")}. By message: ${all}.`)
-  )
+  add({ isRiskyCall, mayHaveActed, tag }: Letter): this {
+    for (const tally of [this.all, isRiskyCall ? this.riskyCalls : this.others]) tally.add(tag)
+    if (mayHaveActed) this.mayHaveActed++
+    return this
+  }
+}
+
+/** Most servers have less than a page of dead letters, which needs no search. */
+const warnOfDeadLetters = (emptyOutput: unknown, describe: (survey: Survey) => string) =>
+  Effect.fnUntraced(function*(selection: Selection) {
+    const read = (limit: number, cursor?: string) => readDeadLetters(selection, limit, cursor)
+    const warn = (survey: Survey) =>
+      survey.all.total === 0 ? nothingSelected(hasNone(selection), emptyOutput) : describe(survey)
+    const add = (survey: Survey, letter: Letter) => survey.add(letter)
+    const { cursor, items } = yield* read((yield* CurrentAttempt).pageSize(ROWS_AT_A_TIME))
+    if (cursor === undefined) return warn(items.reduce(add, new Survey()))
+    return search((onProgress) =>
+      Effect.map(Stream.runFold(examineAll(ROWS_AT_A_TIME, read, onProgress), () => new Survey(), add), warn)
+    )
+  })
+
+export const warnOfRequeueAll = warnOfDeadLetters(
+  { requeued: 0, callsLeft: 0 },
+  ({ mayHaveActed, others, riskyCalls }) =>
+    String(join([
+      `This requeues ${plural(others.total, "dead letter")}.`,
+      others.total > 0 && `By message: ${others}.`,
+      riskyCalls.total > 0 && `It leaves ${plural(riskyCalls.total, "call")} in place: ${riskyCalls}.`,
+      mayHaveActed > 0 &&
+      `They include messages whose handler works outside a transaction (${mayHaveActed.toLocaleString("en")}). Its ` +
+        "side effect may already have happened, and a requeue would then repeat it. Check first whether that work was done."
+    ]))
+)
+
+export const warnOfRemoveAll = warnOfDeadLetters(
+  0,
+  ({ all }) => `This removes ${plural(all.total, "dead letter")}. By message: ${all}.`
+)
 
 /** A brief search says nothing, because the log of a script must not keep the ids that are being erased. */
 export const warnOfPurge = (

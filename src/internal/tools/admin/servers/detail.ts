@@ -40,6 +40,7 @@ import type { LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
 import { mayHaveActed } from "./deadLetterAdvice.ts"
 import { findServer, readServerSummary, type ServerRow } from "./list.ts"
+import { findRepeats } from "./repeats.ts"
 import { makeReadContext, type ReadContext, readWholeState } from "./state.ts"
 
 /** Number of messages at the head of a queue among which a failing one is looked for. */
@@ -83,6 +84,11 @@ export interface MessageRow {
   /** Whether the message is a call, whose caller expects a reply. */
   readonly isCall: boolean
   readonly idempotencyKey: string | undefined
+  /**
+   * Present in a page of the queue if the server has taken another message with this idempotency key, or the page has an earlier
+   * one. The server handles only one of them.
+   */
+  readonly isRepeat?: true
   /** The id of the timer that sent the message. */
   readonly timer: string | undefined
   /** When a consumer first failed to decode the message. */
@@ -243,7 +249,13 @@ const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => {
 
 export const listQueue = Effect.fnUntraced(function*(input: Input.ServerPage) {
   const context = yield* makeReadContext(input)
-  return mapPage(yield* Queue.page(context.tx, context.keys, input), (item) => toMessageRow(context, item))
+  const { cursor, items } = yield* Queue.page(context.tx, context.keys, input)
+  const repeats = yield* findRepeats(context.tx, context.keys, items)
+  const toRow = (item: Queue.Item, index: number): MessageRow => ({
+    ...toMessageRow(context, item),
+    ...repeats[index] && { isRepeat: true }
+  })
+  return { items: items.map(toRow), cursor }
 })
 
 export const listDeadLetters = Effect.fnUntraced(function*(input: Input.ServerPage) {

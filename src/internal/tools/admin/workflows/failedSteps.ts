@@ -79,6 +79,10 @@ const readFailedSteps = Effect.fnUntraced(function*(
   })
 })
 
+/** Returns the failed activities that a resume repeats. */
+export const readStepsToRepeat = (reader: Reader, state: State): Effect.Effect<ReadonlyArray<StepRow>> =>
+  Effect.flatMap(readLatestMarks(reader), ({ marks }) => readFailedSteps(reader, state, listNotes(marks)))
+
 /** A result that was stored without a mark, as during a shutdown, is a step of the history. */
 const readCutOffStep = (
   reader: Reader,

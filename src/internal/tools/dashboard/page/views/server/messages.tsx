@@ -17,15 +17,18 @@ export const Payload = ({ message }: { readonly message: Message }) => (
   <Disclosure title={nameOf(message)} label={`Payload of ${nameOf(message)}`} text={storedValue(message.payload)} />
 )
 
+const REPEAT = "It has the idempotency key of an earlier message, and the server handles only one of them."
+
 /** The part of a dialog that tells a message from the others with its tag. */
 const WhichMessage = ({ message }: { readonly message: Message }) => {
-  const { id, idempotencyKey, payload, sentAt } = message
+  const { id, idempotencyKey, isRepeat, payload, sentAt } = message
   const hasPayload = payload._tag !== "Shown" || (payload.value ?? null) !== null
   return (
     <div class="fields" role="group" aria-label="Message">
       <p class="muted">
         {sentAt === undefined ? "It has" : `It was sent on ${absoluteTime(sentAt)}, and has`} the id <code>{id}</code>
-        {idempotencyKey !== undefined && [" and the idempotency key ", <code key="key">{idempotencyKey}</code>]}.
+        {idempotencyKey !== undefined && [" and the idempotency key ", <code key="key">{idempotencyKey}</code>]}.{" "}
+        {isRepeat && REPEAT}
       </p>
       {hasPayload && <StoredText label="Payload" text={storedValue(payload)} />}
     </div>
@@ -128,7 +131,14 @@ export const Queue = (props: SectionProps) => {
         rows={data.queue.items.map((message) => ({
           key: message.id,
           cells: [
-            <Payload key="message" message={message} />,
+            <div key="message">
+              {message.isRepeat && (
+                <span title={REPEAT}>
+                  <Badge tone="warn">sent again, handled once</Badge>
+                </span>
+              )}
+              <Payload message={message} />
+            </div>,
             <Count key="attempts" value={message.attempts} tone="bad" />,
             <RelativeTime key="at" at={message.sentAt} now={data.now} />,
             <Countdown key="expires" at={message.expiresAt} now={data.now} />,
