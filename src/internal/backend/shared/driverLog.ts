@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
-import { logWarning } from "../../base/telemetry/logging.ts"
+import { logDistinctWarning } from "../../base/telemetry/logging.ts"
 
 export interface DriverLog {
   /**
@@ -19,6 +19,6 @@ export const makeDriverLog = (source: string): Effect.Effect<DriverLog> =>
   Effect.map(Effect.context<never>(), (context) => ({
     warn: (text, detail) => {
       const line = `${source}: ${text}`
-      runForkClean(context)(logWarning(line, detail, { kind: line, firstEntries: 1 }))
+      runForkClean(context)(logDistinctWarning(line, detail, { firstEntries: 1 }))
     }
   }))

@@ -42,10 +42,23 @@ interface RepeatOptions {
 /** These functions log a message with an optional detail: a string, an error or a `Cause`. */
 export const logError = (text: string, detail?: unknown): Effect.Effect<void> =>
   Effect.asVoid(logUnlessRepeated("Error", text, detail))
-export const logWarning = (text: string, detail?: unknown, options?: RepeatOptions): Effect.Effect<void> =>
-  Effect.asVoid(logUnlessRepeated("Warn", text, detail, options))
+export const logWarning = (
+  text: string,
+  detail?: unknown,
+  options?: Pick<RepeatOptions, "firstEntries">
+): Effect.Effect<void> => Effect.asVoid(logUnlessRepeated("Warn", text, detail, options))
 export const logDebug = (text: string, detail?: unknown): Effect.Effect<void> =>
   Effect.suspend(() => writeLog("Debug", sanitizeText(text), sanitizeDetail(detail)))
+
+/**
+ * Logs a warning that repeats only those with exactly the same text. `logWarning` ignores the ids and numbers in a text,
+ * so it would count the warning about one execution as a repeat of that about another, and nobody would learn the second id.
+ */
+export const logDistinctWarning = (
+  text: string,
+  detail?: unknown,
+  options?: Pick<RepeatOptions, "firstEntries">
+): Effect.Effect<void> => Effect.asVoid(logUnlessRepeated("Warn", text, detail, { ...options, kind: text }))
 
 type Level = "Error" | "Warn" | "Debug"
 

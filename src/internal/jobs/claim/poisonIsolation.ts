@@ -34,7 +34,7 @@ import type * as Scope from "effect/Scope"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
-import { logWarning } from "../../base/telemetry/logging.ts"
+import { logDistinctWarning, logWarning } from "../../base/telemetry/logging.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { CurrentWorkerGroup } from "../../store/tenant/workerGroup.ts"
 import type { JobTypeModel } from "../definition/model.ts"
@@ -273,7 +273,7 @@ export class PoisonIsolator {
       const text = `${prefix} runs the job ${formatElement(id)} alone. ` +
         "If this process crashes or stalls now, suspect that job"
       // It may be the last entry of this process, so it must not be counted as a repeat of another job's.
-      return logWarning(text, undefined, { kind: text })
+      return logDistinctWarning(text)
     }
     if (sinceMillis < (this.#quietUntilMillis.get(stage) ?? -Infinity)) return Effect.void
     this.#quietUntilMillis.set(stage, untilMillis)

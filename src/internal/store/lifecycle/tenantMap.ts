@@ -32,7 +32,7 @@ import { backgroundLoop, cappedBackoff } from "../../base/background/backgroundL
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
 import { forkScopedClean, runForkClean } from "../../base/platform/asyncContext.ts"
 import { forbidInDryRun } from "../../base/runtime/dryRun.ts"
-import { logError, logWarning } from "../../base/telemetry/logging.ts"
+import { logDistinctWarning, logError } from "../../base/telemetry/logging.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import { CurrentReceiverStarts } from "../fields/starts.ts"
 import { checkPath, failInvalid, formatTenantPath } from "../tenant/path.ts"
@@ -198,7 +198,7 @@ class RunningTenants<E> {
   #logFailure(id: string, action: string, cause: unknown): Effect.Effect<void> {
     const tenant = formatTenantPath(this.#pathOf(id))
     const text = `the tenant ${tenant} cannot be ${action}, and will be tried again`
-    return Effect.annotateLogs(logWarning(text, cause, { kind: text, firstEntries: 1 }), { tenant })
+    return Effect.annotateLogs(logDistinctWarning(text, cause, { firstEntries: 1 }), { tenant })
   }
 
   /** Makes the entry of an id agree with the store, and returns it if the tenant exists. */

@@ -19,7 +19,7 @@ import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
-import { logDebug, logWarning } from "../../base/telemetry/logging.ts"
+import { logDebug, logDistinctWarning } from "../../base/telemetry/logging.ts"
 import { awaitPollActive } from "../../base/time/polling.ts"
 import { setUnreferencedTimeout } from "../../base/time/sharedTimers.ts"
 import { ANY_KEY, getTestTime } from "../../base/time/testTime.ts"
@@ -91,7 +91,7 @@ const check = Effect.fnUntraced(
     }
     const text = `work is waiting, but no live process runs ${subject} in the tenant ${JSON.stringify(tenant.path)}. ` +
       `${remedy} in some process, with the same store and the same path in Tenant.layer`
-    yield* logWarning(text, undefined, { kind: text })
+    yield* logDistinctWarning(text)
   }
 )
 

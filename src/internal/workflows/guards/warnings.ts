@@ -1,7 +1,7 @@
 /** Warns of a mistake that passes. Every execution of a workflow makes the same mistakes, so its worker warns once of each. */
 import type * as Effect from "effect/Effect"
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
-import { logWarning } from "../../base/telemetry/logging.ts"
+import { logDistinctWarning } from "../../base/telemetry/logging.ts"
 import type { Run, RunOwner } from "../run/runState.ts"
 import { formatAddress } from "../storage/layout.ts"
 import type { Mistake } from "./policy.ts"
@@ -17,7 +17,6 @@ export const warnOnce = (
   const warned = getOrCreate(warnedByOwner, owner, () => new Set<Mistake>())
   if (warned.has(mistake)) return undefined
   warned.add(mistake)
-  // The text is its own kind, so that the warnings of different workflows do not count as repeats.
   const text = `${formatAddress(address)}: ${problem}`
-  return logWarning(text, undefined, { kind: text })
+  return logDistinctWarning(text)
 }
