@@ -86,16 +86,19 @@ export type LockedSectionResult =
 /** The result of the release transaction. */
 export type ReleaseResult =
   | { readonly _tag: "Rerun"; readonly state: unknown; readonly version: string }
-  | {
-    readonly _tag: "Finished"
-    readonly result: LockedSectionResult
-    readonly applied?: AppliedMessage
-    readonly deadLetter?: NewDeadLetter | undefined
-    /** Whether the result is `LockLost` because the handler has used up `MAX_RERUNS`. */
-    readonly isOutOfReruns?: boolean
-    /** Set if the state could not be read. */
-    readonly unreadable?: UnreadableState
-  }
+  | FinishedRelease
+
+/** A release after which the handler does not run again. */
+export interface FinishedRelease {
+  readonly _tag: "Finished"
+  readonly result: LockedSectionResult
+  readonly applied?: AppliedMessage
+  readonly deadLetter?: NewDeadLetter | undefined
+  /** Whether the result is `LockLost` because the handler has used up `MAX_RERUNS`. */
+  readonly isOutOfReruns?: boolean
+  /** Set if the state could not be read. */
+  readonly unreadable?: UnreadableState
+}
 
 /** One run of a locked handler. */
 export interface LockedRun {
