@@ -32,7 +32,7 @@ import { hasLostRoles, readRegistered } from "../../store/processes/processRecor
 import { addIdleCheck, type DueCheck } from "../../store/tenant/idleChecks.ts"
 import { CurrentTenantStarter } from "../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { type RunBatch, startSweeper } from "../../store/tenant/sweeper.ts"
+import { startSweeper } from "../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { JobType } from "../definition/layout.ts"
@@ -59,8 +59,6 @@ export interface RetentionSweeper {
     type: Tuple.Element,
     storedMillis: number | undefined
   ) => Pick<JobTypeModel, "retentionMillis" | "onExpired">
-  /** Further clean-up, with which each pass of the loop begins. */
-  readonly beforePass?: (batch: RunBatch) => Effect.Effect<void, BackendError>
 }
 
 /** The workers that run in a tenant layer. Several can share a model. */
@@ -152,8 +150,7 @@ export const startRetentionSweeper = (
     pollMillis: Math.min(MAX_DELAY_MILLIS, maxDelayMillis),
     concern: keysOfTypesWithoutWorker(tenant),
     // A job that cannot be removed stays due, and must not start the next pass at once.
-    pass: Effect.fnUntraced(function*(batch) {
-      if (sweeper.beforePass !== undefined) yield* sweeper.beforePass(batch)
+    pass: Effect.fnUntraced(function*() {
       const dueAt = yield* runPass(tenant, sweeper)
       return Math.max(dueAt, (yield* Clock.currentTimeMillis) + minDelayMillis)
     })

@@ -17,12 +17,11 @@ import { TYPE_PREFIXES } from "../../jobs/definition/typeNames.ts"
 import { startRetentionSweeper } from "../../jobs/maintenance/retention.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { RunBatch } from "../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { withWarmUp } from "../../store/transaction/reads/warmUp.ts"
 import { type Address, isUnfinished, keyOf, neighbourKeys, readState, type State } from "../storage/layout.ts"
 import { clearRows, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
-import { dropStaleEntries, isUnsettled } from "../storage/unsettled.ts"
+import { isUnsettled } from "../storage/unsettled.ts"
 
 /** A short retention makes the passes more frequent, down to this time between them. */
 const MIN_DELAY_MILLIS = 1_000
@@ -69,21 +68,6 @@ export const expiryOptions = (
   onExpired: ({ tx }, id) => expire(tx, { workflow, id: String(id) })
 })
 
-/**
- * Returns the step of a pass that deletes the entries which an older release has left in the list of unsettled executions.
- * It goes on where the last pass has ended, and ends at a page without such entries, so a long list costs a pass no more.
- */
-const makeIndexCleaner = () => {
-  let cursor: string | undefined
-  return Effect.fnUntraced(function*(batch: RunBatch) {
-    for (;;) {
-      const page = yield* batch((tx, limit) => dropStaleEntries(tx, cursor, limit))
-      cursor = page.cursor
-      if (cursor === undefined || !page.hasDropped) return
-    }
-  })
-}
-
 /** Runs the sweeper until the scope closes. */
 export const startCleaner = (tenant: TenantRuntime, retentionMillis: number): Effect.Effect<void, never, Scope.Scope> =>
   startRetentionSweeper(tenant, {
@@ -93,6 +77,5 @@ export const startCleaner = (tenant: TenantRuntime, retentionMillis: number): Ef
       listTypeNames(tenant, TYPE_PREFIXES.workflow),
       (names) => names.filter(Predicate.isString).map(jobTypeOf)
     ),
-    optionsOf: (type, storedMillis = retentionMillis) => expiryOptions((type as [string, string])[1], storedMillis),
-    beforePass: makeIndexCleaner()
+    optionsOf: (type, storedMillis = retentionMillis) => expiryOptions((type as [string, string])[1], storedMillis)
   })
