@@ -19,6 +19,7 @@ import { scopedCluster, whyNoOwnCluster } from "../backend/foundationdb/throwawa
 import { program } from "../backend/postgres/programs.ts"
 import { run, uniqueName, urlOfDatabase } from "../backend/postgres/support.ts"
 import { scopedServer, startServer } from "../backend/postgres/throwawayServer.ts"
+import { deadPort } from "../support/deadPort.ts"
 import { skipUnless } from "../support/skipUnless.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
@@ -176,8 +177,7 @@ const MISSING_BACKUP = ["unset BACKUP", "BACKUP="]
 /** A limit on the size of files makes writes fail as a full disk does, and needs no privilege. */
 const FULL_DISK = "ulimit -f 8"
 
-/** Nothing listens on this port. */
-const STOPPED_SERVER = "postgres://postgres@127.0.0.1:1/app"
+const STOPPED_SERVER = `postgres://postgres@127.0.0.1:${await deadPort()}/app`
 
 it.live(
   "a SQLite backup or restore with a missing setting, a wrong file or a full disk fails and changes no file",

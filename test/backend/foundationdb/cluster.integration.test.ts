@@ -11,6 +11,7 @@ import { importFoundationDb } from "../../../src/internal/backend/foundationdb/f
 import { copy } from "../../../src/internal/tools/cli/maintenance/copy.ts"
 import { Ledger, ledger, ledgerActions } from "../../server/ledger.ts"
 import { captureLogs } from "../../server/support.ts"
+import { deadPort } from "../../support/deadPort.ts"
 import { bytes, commit, get, outcome, put, withDriver, write } from "../../support/driver.ts"
 import { assertEndsDuringOutage } from "../../support/outageProcess.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
@@ -44,7 +45,7 @@ const runChild = (clusterFile: string, args: ReadonlyArray<string> = [], env: No
 
 it("the FoundationDB layer is refused in a worker thread, whether or not the package is installed", async () => {
   const clusterFile = path.join(folder, "worker.cluster")
-  fs.writeFileSync(clusterFile, "test:test@127.0.0.1:1")
+  fs.writeFileSync(clusterFile, `test:test@127.0.0.1:${await deadPort()}`)
   const worker = new Worker(path.join(import.meta.dirname, "child.ts"), {
     argv: [clusterFile],
     execArgv: [],
@@ -97,7 +98,7 @@ onFoundationDb(
       it.live("the layer fails within connectTimeout when no cluster responds, and the process exits", () =>
         Effect.gen(function*() {
           const dead = path.join(folder, "dead.cluster")
-          fs.writeFileSync(dead, "test:test@127.0.0.1:1")
+          fs.writeFileSync(dead, `test:test@127.0.0.1:${yield* Effect.promise(deadPort)}`)
           const { code, out } = yield* runChild(dead, ["500 millis"])
           assert.match(
             out,

@@ -8,6 +8,7 @@ import { pathToFileURL } from "node:url"
 import { toBackendError } from "../../../src/internal/backend/foundationdb/errors.ts"
 import type { FdbModule } from "../../../src/internal/backend/foundationdb/fdbModule.ts"
 import { make } from "../../../src/internal/backend/foundationdb/layer.ts"
+import { deadPort } from "../../support/deadPort.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { fdbError, makeFake } from "./fake.ts"
@@ -147,7 +148,8 @@ describe("FoundationDbBackend.layer", () => {
       yield* Effect.promise(() => new Promise<void>((resolve) => coordinator.listen(0, "127.0.0.1", resolve)))
       const clusterFile = path.join(folder, "other.cluster")
       const { port } = coordinator.address() as net.AddressInfo
-      fs.writeFileSync(clusterFile, `# A comment\ntest:test@127.0.0.1:1,127.0.0.1:${port}\n`)
+      const dead = yield* Effect.promise(deadPort)
+      fs.writeFileSync(clusterFile, `# A comment\ntest:test@127.0.0.1:${dead},127.0.0.1:${port}\n`)
       const fake = makeFake()
       fake.onRead = () => new Promise(() => {})
       const open: FdbModule["open"] = (file, options) => {
@@ -185,7 +187,7 @@ describe("FoundationDbBackend.layer", () => {
       assert.strictEqual(missing._tag, "InvalidArgument")
       assert.include(missing.message, nowhere)
       const clusterFile = path.join(folder, "fdb.cluster")
-      fs.writeFileSync(clusterFile, "test:test@127.0.0.1:1")
+      fs.writeFileSync(clusterFile, `test:test@127.0.0.1:${yield* Effect.promise(deadPort)}`)
       for (
         const [name, value] of [
           ["clusterFile", ""],

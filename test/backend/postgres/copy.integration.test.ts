@@ -5,6 +5,7 @@ import { PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen
 import { statSync } from "node:fs"
 import * as path from "node:path"
 import { Ledger, ledger, ledgerActions } from "../../server/ledger.ts"
+import { deadPort } from "../../support/deadPort.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "../../tools/cli/run.ts"
 import { server } from "./support.ts"
@@ -96,7 +97,7 @@ describe("the copy and sql commands on PostgreSQL", () => {
 
   it.effect("a copy error does not show the password of a PostgreSQL URL", () =>
     Effect.gen(function*() {
-      const url = "postgres://me:secret@127.0.0.1:1/app"
+      const url = `postgres://me:secret@127.0.0.1:${yield* Effect.promise(deadPort)}/app`
       const error = yield* Effect.flip(
         run(["copy", "--from", url, "--to", url, "--tenant", ""], silent)
       )

@@ -6,6 +6,7 @@ import { types } from "pg"
 import { toSettings } from "../../../src/internal/backend/postgres/connections/settings.ts"
 import { make } from "../../../src/internal/backend/postgres/driver/layer.ts"
 import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
+import { deadPort } from "../../support/deadPort.ts"
 import { freshSchema, server, uniqueName, urlOfDatabase } from "./support.ts"
 
 const UNPRIVILEGED_ROLE = uniqueName("unprivileged")
@@ -36,6 +37,8 @@ const testBuildFailure = (
       assert.include(message, expectedText)
     }))
 
+const DEAD_PORT = await deadPort()
+
 describe("PostgresBackend.layer", () => {
   const { url } = server
   testBuildFailure(
@@ -43,7 +46,7 @@ describe("PostgresBackend.layer", () => {
     "Unavailable",
     "ECONNREFUSED",
     () => ({
-      url: "postgres://127.0.0.1:1/x",
+      url: `postgres://127.0.0.1:${DEAD_PORT}/x`,
       connectTimeout: "300 millis"
     })
   )

@@ -15,6 +15,7 @@ import { onTestFinished } from "vitest"
 import { Api } from "../../../examples/tickets/api.ts"
 import { SEATS } from "../../../examples/tickets/show.ts"
 import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
+import { deadPort } from "../../support/deadPort.ts"
 import { seed } from "../../support/seed.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
@@ -203,8 +204,8 @@ describe("the tickets example", () => {
   )
 })
 
-describe("the settings and the logins of the tickets example", () => {
-  const SETTINGS = { PORT: "0", PROVIDER_URL: "http://127.0.0.1:1", WEBHOOK_SECRET: "right" }
+describe("the settings and the logins of the tickets example", async () => {
+  const SETTINGS = { PORT: "0", PROVIDER_URL: `http://127.0.0.1:${await deadPort()}`, WEBHOOK_SECRET: "right" }
   const start = (file: string, settings: NodeJS.ProcessEnv) => {
     const env = { ...process.env, ...SETTINGS, ...settings }
     const child = fork(path.join(root, "examples", file), { cwd: temporaryFolder(), env, execArgv: [], silent: true })

@@ -11,6 +11,7 @@ import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
 import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
 import { escapeLine, formatTable } from "../../../src/internal/tools/cli/terminal/output.ts"
 import { until } from "../../server/support.ts"
+import { deadPort } from "../../support/deadPort.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 
 const folder = temporaryFolder()
@@ -360,8 +361,8 @@ describe("the CLI on a store in use", () => {
   )
 })
 
-describe("CLI arguments", () => {
-  const secret = "postgres://me:hunter2@localhost:1/app"
+describe("CLI arguments", async () => {
+  const secret = `postgres://me:hunter2@127.0.0.1:${await deadPort()}/app`
   const cases: ReadonlyArray<readonly [title: string, args: ReadonlyArray<string>, code: number, says: RegExp]> = [
     ["no store", ["servers", "list", "--tenant", "a"], 2, /--store is required, unless EFFECT_DGEN_STORE is set/],
     ["no tenant", ["servers", "list", "--store", store], 2, /--tenant is required/],

@@ -14,6 +14,7 @@ import { Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Groups } from "../../../src/internal/tools/deployment/report.ts"
+import { deadPort } from "../../support/deadPort.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { makeShop } from "./shop.ts"
 import { storeWork, summarize } from "./stored.ts"
@@ -205,7 +206,8 @@ test("a layer that registers nothing, or opens its own store, is refused before 
   const { layer } = makeShop()
   assert.include(yield* refusal(Layer.empty), "registers nothing")
   const sqlite = SqliteBackend.layer({ filename: path.join(folder, "own.db") })
-  for (const backend of [MemoryBackend.layer, sqlite, PostgresBackend.layer({ url: "postgres://127.0.0.1:1/none" })]) {
+  const postgres = PostgresBackend.layer({ url: `postgres://127.0.0.1:${yield* Effect.promise(deadPort)}/none` })
+  for (const backend of [MemoryBackend.layer, sqlite, postgres]) {
     assert.include(
       yield* refusal(layer.pipe(Layer.provide(Tenant.layer(["shop"])), Layer.provide(backend))),
       "own store"

@@ -4,6 +4,7 @@ import { Clock, Context, DateTime, Deferred, Effect, Fiber, Layer, Option, Rando
 import { Tenant, Transaction, type Tuple } from "effect-dgen"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
+import { deadPort } from "../../../support/deadPort.ts"
 import { withClockOffset } from "../../../support/setClock.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import * as DgenServer from "../../hostable.ts"
@@ -60,12 +61,14 @@ const start = (bodies: { readonly [label: string]: Body }, options: Options = {}
 
 class ExternalService extends Context.Service<ExternalService, { readonly value: number }>()("ExternalService") {}
 
+const DEAD_URL = `http://127.0.0.1:${await deadPort()}/`
+
 /** Effects that a handler must not await. */
 const impure: { readonly [label: string]: Body } = {
   never: Effect.never,
   promise: Effect.promise(() => new Promise(() => {})),
   resolved: Effect.promise(() => Promise.resolve(1)),
-  fetch: Effect.ignore(Effect.tryPromise(() => fetch("http://127.0.0.1:9/"))),
+  fetch: Effect.ignore(Effect.tryPromise(() => fetch(DEAD_URL))),
   sleep: Effect.sleep("1 millis"),
   "long sleep": Effect.sleep("1 hour"),
   timeout: Effect.ignore(Effect.timeout(Effect.never, "1 millis")),
