@@ -45,12 +45,15 @@ const findLate = (root: Node, journal: ReadonlyArray<Entry>) =>
       .map((name) => `${name} began after ${journal[index]!.name}`)
   })
 
-const findInChildren = ({ root }: Program, { journal, results }: Observation) =>
+/**
+ * A child may end as interrupted only if its parent has stopped waiting for it: at a timeout, a lost race, a failed sibling,
+ * the end of a fork, or the parent's own interrupt. `fitting` has the outcomes of the parent that the journal shows.
+ */
+const findInChildren = ({ root }: Program, { journal, results }: Observation, fitting: ReadonlyArray<Outcome>) =>
   leavesOf(root).flatMap((child) => {
     if (!results.has(child.name)) return []
-    const hasRootGivenUp = results.get("root") === "interrupted" || results.get("root") === "failed"
-    // A timeout, a lost race, a failed sibling or the end of a fork interrupts the child that its branch awaits.
-    const interrupt = hasRootGivenUp || isInBranch(root, child) ? { atMillis: 0, isUnsafe: true } : undefined
+    const isCancelled = fitting.some(({ cancelled }) => cancelled.includes(child.name))
+    const interrupt = isCancelled ? { atMillis: 0, isUnsafe: true } : undefined
     const own = journal.filter(({ name }) => name.includes(`${child.name}/`))
     const fits = outcomesOf({ root: childOf(child), interrupt }, false)
       .some((outcome) => outcome.result === results.get(child.name) && shows(outcome, own, () => false))
@@ -97,14 +100,14 @@ export const findProblems = (scenario: Scenario, observation: Observation): Arra
   const isExcused = ({ name, process }: Entry) =>
     isDeployed && process !== last && (name === CHANGED || name === RENAMED)
   const outcomes = scenario.fault === undefined ? outcomesOf(program, true) : slowOutcomesOf(program)
-  const fits = outcomes.some((outcome) => outcome.result === results.get("root") && shows(outcome, own, isExcused))
+  const fitting = outcomes.filter((outcome) => outcome.result === results.get("root") && shows(outcome, own, isExcused))
   return [
     ...new Set([
-      ...fits ? [] : ["no run without a crash ends like this"],
+      ...fitting.length > 0 ? [] : ["no run without a crash ends like this"],
       ...findInHandover(scenario, observation),
       ...findRepeated(scenario, journal),
       ...findLate(program.root, journal.filter(({ name }) => name !== CHANGED)),
-      ...findInChildren(program, observation),
+      ...findInChildren(program, observation, fitting),
       ...inconsistencies.map((finding) => JSON.stringify(finding))
     ])
   ]

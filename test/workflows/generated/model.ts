@@ -2,13 +2,15 @@
  * Lists the ways in which a program can end without a crash. The model has no store, no history and no fibers, and shares
  * no code with the engine or with Effect: it rewrites a tree, one event at a time, in every possible order.
  */
-import { type Leaf, leaf, type Node, type Pair, type Program, type Race, sequence } from "./program.ts"
+import { type Leaf, leaf, leavesOf, type Node, type Pair, type Program, type Race, sequence } from "./program.ts"
 
 export interface Outcome {
   /** `succeeded` with the value, `failed`, `interrupted`, or `suspended` if only a signal that is never sent remains. */
   readonly result: string
-  /** The steps that may have begun. One that is not in `ended` was cancelled. */
+  /** The steps that may have begun. */
   readonly begun: ReadonlyArray<string>
+  /** The children for which the function has stopped waiting before they ended. */
+  readonly cancelled: ReadonlyArray<string>
   /** The steps whose end the function has seen. A failed `activityTx` is left out, because it has no effect. */
   readonly ended: ReadonlyArray<string>
   /** The compensations, in the order in which they run. */
@@ -122,8 +124,12 @@ const nextOf = ({ interrupt }: Program, state: State, isTimed: boolean): Array<W
 export const outcomesOf = (program: Program, isTimed: boolean): ReadonlyArray<Outcome> => {
   const outcomes = new Map<string, Outcome>()
   const visited = new Set<string>()
+  const children = leavesOf(program.root).flatMap(({ kind, name }) => kind === "child" ? [name] : [])
   const add = (result: string, { begun, ended, undone }: World) => {
-    const outcome = { result, begun, ended, undone: result === "failed" || result === "interrupted" ? undone : [] }
+    // Every child ends by itself in time, so one that has not ended by now was dropped from the tree.
+    const cancelled = children.filter((name) => begun.includes(name) && !ended.includes(name))
+    const isUndone = result === "failed" || result === "interrupted"
+    const outcome = { result, begun, cancelled, ended, undone: isUndone ? undone : [] }
     outcomes.set(JSON.stringify(outcome), outcome)
   }
   const visit = (state: State, world: World): void => {
