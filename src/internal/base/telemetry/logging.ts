@@ -42,11 +42,8 @@ interface RepeatOptions {
 /** These functions log a message with an optional detail: a string, an error or a `Cause`. */
 export const logError = (text: string, detail?: unknown): Effect.Effect<void> =>
   Effect.asVoid(logUnlessRepeated("Error", text, detail))
-export const logWarning = (
-  text: string,
-  detail?: unknown,
-  options?: Pick<RepeatOptions, "firstEntries">
-): Effect.Effect<void> => Effect.asVoid(logUnlessRepeated("Warn", text, detail, options))
+export const logWarning = (text: string, detail?: unknown, options?: RepeatOptions): Effect.Effect<void> =>
+  Effect.asVoid(logUnlessRepeated("Warn", text, detail, options))
 export const logDebug = (text: string, detail?: unknown): Effect.Effect<void> =>
   Effect.suspend(() => writeLog("Debug", sanitizeText(text), sanitizeDetail(detail)))
 
