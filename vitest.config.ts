@@ -89,7 +89,8 @@ const ALL_SUITES = withSuffix(".store", ".store.slow", ".store.nightly")
 const suitesIn = (...patterns: Array<string>) =>
   QUICK_SUITES.filter((file) => patterns.some((pattern) => path.matchesGlob(file, `test/${pattern}.store.test.ts`)))
 
-const DRIVER_SUITES = suitesIn("{backend,store}/**/*")
+/** The suites of the drivers, and those that depend on predicted reads or on the commit of many rows at once. */
+const FAKE_SUITES = suitesIn("{backend,store}/**/*", "server/core/direct/keyedCalls", "workflows/joint/*")
 
 /** The store suites that depend most on how a store orders, rejects and reports concurrent commits. */
 const CORE_SUITES = suitesIn(
@@ -131,7 +132,7 @@ const GATE = [
   onlyQuick(onStore("postgres", QUICK_SUITES)),
   withoutNightly(browserOnPostgres(["test/tools/dashboard/waits.integration.test.ts"])),
   onlyQuick(onStore("sqlite", CORE_SUITES)),
-  onlyQuick(onStore("foundationdb-fake", DRIVER_SUITES))
+  onlyQuick(onStore("foundationdb-fake", FAKE_SUITES))
 ]
 
 /** Every test but the integration tests, with the store suites on the stores that need no database server. */
@@ -154,7 +155,7 @@ const FULL_TIER = [
   onStore("postgres", ALL_SUITES),
   onlyQuick(hostedOnStore("postgres", QUICK_SUITES)),
   browserOnPostgres(BROWSER_TESTS),
-  onStore("foundationdb-fake", DRIVER_SUITES),
+  onStore("foundationdb-fake", FAKE_SUITES),
   ...whySkipped() === undefined ? [onStore("foundationdb", ALL_SUITES), hostedOnStore("foundationdb", ALL_SUITES)] : []
 ]
 
