@@ -20,10 +20,10 @@ import type { Recorded, RepeatedStep } from "./fromStep.ts"
 /** Returns the keys of the waits that were open before the function received the first event that the cut discards. */
 const listBegun = ({ events, stored }: Recorded, cut: number): ReadonlySet<string> => {
   // Only the events that the function has received have a time.
-  const end = events.slice(cut).find(({ mark }) => typeof mark[1] === "number")?.index ?? Infinity
+  const end = events.slice(cut).find(({ mark }) => typeof mark[1] === "number")?.markIndex ?? Infinity
   const begun = new Set<string>()
-  for (const { index, key, mark } of stored) {
-    if (index > end) break
+  for (const { key, mark, markIndex } of stored) {
+    if (markIndex > end) break
     // An earlier retry begins the open waits again, possibly after other results.
     if (mark[1] === "cut") begun.clear()
     else begun.add(key)
@@ -76,7 +76,7 @@ export const discardCalls = (
     Chunks.clear(tx, key)
     Layout.writeEntry(tx, key, { ...entries.get(eventKey)!, value })
   }
-  const carriedAfter = events.slice(0, cut).findLast(({ mark }) => typeof mark[1] === "number")?.index ?? -1
+  const carriedAfter = events.slice(0, cut).findLast(({ mark }) => typeof mark[1] === "number")?.markIndex ?? -1
   for (const { receipt, reply, replyKey, sendingKey } of calls) {
     if (reply === undefined) {
       replace(sendingKey, { ...entries.get(sendingKey)!.value as StoredExit, value: { ...receipt, carriedAfter } })
