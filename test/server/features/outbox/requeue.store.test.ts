@@ -6,6 +6,7 @@ import { writeJob } from "../../../../src/internal/jobs/storage/indexes.ts"
 import { JobRows, type StoredJobRow } from "../../../../src/internal/jobs/storage/row.ts"
 import { actionJobScope, actionJobType } from "../../../../src/internal/server/features/outbox/storage.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/attempt/service.ts"
+import { completeWarning } from "../../../../src/internal/tools/admin/operation/operation.ts"
 import { describeLeftOfServer, warnOfServer } from "../../../../src/internal/tools/admin/servers/deadActionWarning.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { makeTests, until } from "../../support.ts"
@@ -123,7 +124,7 @@ storeSuite((name, backend) => {
         const ask = (force: boolean) =>
           Effect.flatMap(
             Tenant.transact(warnOfServer({ definition: "Seat", tuid: [0], force, asOf: undefined })),
-            ({ find }) => find(() => {}, false)
+            (warning) => completeWarning(warning, () => {})
           )
         yield* Effect.all([startOutage, toggle(0, 2), drained])
         assert.include(yield* ask(false), "This requeues 2 durable actions")
