@@ -9,7 +9,6 @@ import {
   Child,
   concurrently,
   detailOf,
-  Flow,
   inOrder,
   start,
   startFlow,

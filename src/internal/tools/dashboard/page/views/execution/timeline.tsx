@@ -115,12 +115,16 @@ const Chart = ({ data, open, recorded }: {
   })
   // One gradient shades the gaps in all rows, so that the number of elements does not depend on the number of gaps.
   const shades = axis.gaps.map(([left, right]) => `#0000 0 ${left}%, var(--gap) 0 ${right}%, `).join("")
-  // An execution that has not succeeded is opened for its latest step, which a long list would hide.
+  // An execution that has not succeeded is opened for its latest step, which a long list would hide. A slow store returns
+  // only some steps at first, so the list stays at its end until the operator scrolls up.
   const timeline = useRef<HTMLDivElement>(null)
+  const previousHeight = useRef(0)
   useLayoutEffect(() => {
     const steps = timeline.current!.querySelector("ol")
-    if (steps !== null && data.status !== "succeeded") steps.scrollTop = steps.scrollHeight
-  }, [])
+    if (steps === null || data.status === "succeeded") return
+    if (steps.scrollTop + steps.clientHeight >= previousHeight.current - 1) steps.scrollTop = steps.scrollHeight
+    previousHeight.current = steps.scrollHeight
+  }, [rows.length])
   return (
     <div ref={timeline} class="timeline" style={{ "--gaps": `linear-gradient(to right, ${shades}#0000 0 100%)` }}>
       <Axis axis={axis} endsNow={!isFinished(data)} />
