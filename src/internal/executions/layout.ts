@@ -14,9 +14,10 @@
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
-import * as Tuple from "../../Tuple.ts"
+import type * as Tuple from "../../Tuple.ts"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { packValue } from "../base/encoding/codec.ts"
+import { packTransient } from "../base/encoding/transientKeys.ts"
 import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"
@@ -55,19 +56,26 @@ export class ExecutionError extends Error {
 /** The names under which the rows of one execution are stored. Their tables describe them. */
 type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "failing" | "ending" | "history"
 
-/** Returns the store key of an execution's row, or the prefix of its rows of one kind. */
+/**
+ * Returns the store key of an execution's row, or the prefix of its rows of one kind. It may be pooled memory, so code
+ * that keeps it during a wait must call `Bytes.detach`.
+ */
 export const keyOf = (
   { prefix }: { readonly prefix: Uint8Array },
   { id, workflow }: Address,
   kind: Kind,
   path: Tuple.Tuple = []
-): Uint8Array => Tuple.pack([...WORKFLOWS, workflow, kind, fitToKey(id), ...path.map(fitToKey)], prefix)
+): Uint8Array => {
+  const elements = WORKFLOWS.concat(workflow, kind, fitToKey(id) as string)
+  for (let index = 0; index < path.length; index++) elements.push(fitToKey(path[index]!))
+  return packTransient(elements, prefix)
+}
 
 export const statusKey = (
   { prefix }: Attempt,
   { id, workflow }: Address,
   state: Pick<State, "status" | "startedAt">
-): Uint8Array => Statuses.in(prefix, [workflow]).pack([state.status, Math.floor(state.startedAt), id])
+): Uint8Array => packTransient(WORKFLOWS.concat(workflow, "status", state.status, Math.floor(state.startedAt), id), prefix)
 
 /**
  * The position of an entry in the history. The first element selects one of the `History` tables: `"value"` is

@@ -11,14 +11,17 @@
  */
 const MAX_ON_HEAP_BYTES = 64
 
+/** Up to this length, copying an array costs less than creating a view of it. */
+const MAX_CHEAP_COPY_BYTES = 256
+
 /** Off-heap buffer into which a short array is copied before a native call. */
-const scratch = Buffer.allocUnsafeSlow(MAX_ON_HEAP_BYTES)
+const scratch = Buffer.allocUnsafeSlow(MAX_CHEAP_COPY_BYTES)
 
 const asBuffer = (bytes: Uint8Array): Buffer => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length)
 
 /** Returns a `Buffer` that starts with `bytes`. It is valid until the next call. */
 const toReadable = (bytes: Uint8Array): Buffer => {
-  if (bytes.length > MAX_ON_HEAP_BYTES) return asBuffer(bytes)
+  if (bytes.length > MAX_CHEAP_COPY_BYTES) return asBuffer(bytes)
   scratch.set(bytes)
   return scratch
 }
@@ -58,7 +61,7 @@ export const { toLatin1 } = InternedKey
 export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => sliceToLatin1(bytes, 0, length)
 
 export const sliceToLatin1 = (bytes: Uint8Array, begin: number, end: number): string =>
-  toReadable(bytes).toString("latin1", begin, end)
+  toReadable(bytes).toString("latin1", begin, Math.min(end, bytes.length))
 
 /** Returns the first `length` bytes, by default all, as a hexadecimal string. */
 export const toHex = (bytes: Uint8Array, length = bytes.length): string => toReadable(bytes).toString("hex", 0, length)
@@ -140,13 +143,10 @@ export const allocUnsafe = (length: number): Uint8Array => {
   return new Uint8Array(pool, poolOffset - length, length)
 }
 
-/** Up to this length, copying in a loop is faster than calling the native function. */
-const MAX_LOOP_COPY_BYTES = 256
-
 /** Copies the first `length` bytes of a buffer. The result may be pooled memory (see `allocUnsafe`). */
 export const copyPrefix = (buffer: Uint8Array, length: number): Uint8Array => {
   const copy = allocUnsafe(length)
-  if (length > MAX_LOOP_COPY_BYTES) copy.set(new Uint8Array(buffer.buffer, buffer.byteOffset, length))
+  if (length > MAX_CHEAP_COPY_BYTES) copy.set(new Uint8Array(buffer.buffer, buffer.byteOffset, length))
   else for (let i = 0; i < length; i++) copy[i] = buffer[i]!
   return copy
 }

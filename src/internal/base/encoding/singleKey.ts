@@ -1,6 +1,6 @@
 /** The range that contains only one key, as a read or a write of that key needs for its conflicts. */
 import type { KeyRange } from "../../../Tuple.ts"
-import { toLatin1 } from "./bytes.ts"
+import { concat, toLatin1 } from "./bytes.ts"
 
 /** Returns the smallest key that is greater than `key`. */
 export const keyAfter = (key: Uint8Array): Uint8Array => {
@@ -9,7 +9,12 @@ export const keyAfter = (key: Uint8Array): Uint8Array => {
   return out
 }
 
-/** A range that contains exactly one key. `end` is computed on demand, because most callers only need `latin1`. */
+const ZERO = Uint8Array.of(0)
+
+/**
+ * A range that contains exactly one key. `end` is computed on demand, because most callers only need `latin1`. It may be
+ * pooled memory (`allocUnsafe` in `bytes.ts`).
+ */
 export class SingleKeyRange implements KeyRange {
   readonly begin: Uint8Array
   readonly latin1: string
@@ -20,7 +25,7 @@ export class SingleKeyRange implements KeyRange {
   }
 
   get end(): Uint8Array {
-    return keyAfter(this.begin)
+    return concat(this.begin, ZERO)
   }
 }
 

@@ -21,7 +21,7 @@
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { keyAfter } from "../../base/encoding/singleKey.ts"
+import { singleKeyRange } from "../../base/encoding/singleKey.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { getJobKeys } from "../../jobs/definition/model.ts"
 import { isLeasedWith } from "../../jobs/storage/load.ts"
@@ -87,8 +87,8 @@ export class Lease {
     this.#owner = owner
     this.#address = address
     const jobKey = getJobKeys(tenant.prefix, jobTypeOf(address.workflow)).job(address.id)
-    this.#jobKey = { begin: jobKey, end: keyAfter(jobKey) }
-    this.#stateKey = Bytes.intern(keyOf(tenant, address, "state"))
+    this.#jobKey = singleKeyRange(jobKey)
+    this.#stateKey = Bytes.intern(Bytes.detach(keyOf(tenant, address, "state")))
     this.#lastSeenRows = rows
     this.#state = rows?.state
   }

@@ -18,6 +18,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { keyAfter, singleKeyRange } from "../../../base/encoding/singleKey.ts"
+import { packTransient } from "../../../base/encoding/transientKeys.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import type { Attempt, ReadMode } from "../attempt/attempt.ts"
 import { readResumably } from "../reads/resumableRead.ts"
@@ -46,8 +47,9 @@ export interface ChunkedValue {
 /** Returns the number of chunks of a value with `length` bytes. */
 export const countChunks = (length: number): number => Math.max(1, Math.ceil(length / CHUNK_BYTES))
 
-/** Returns the key of one chunk of the value at `key`. */
-export const chunkKey = (key: Uint8Array, number: number, count: number): Uint8Array => Tuple.pack([number, count], key)
+/** Returns the key of one chunk of the value at `key`. It must not outlive its transaction. */
+export const chunkKey = (key: Uint8Array, number: number, count: number): Uint8Array =>
+  packTransient([number, count], key)
 
 /** Calls `set` with the key and the contents of each chunk of a value. */
 export const split = (key: Uint8Array, bytes: Uint8Array, set: (key: Uint8Array, chunk: Uint8Array) => void): void => {
