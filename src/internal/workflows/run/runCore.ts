@@ -75,7 +75,7 @@ export abstract class RunCore {
     this.history = history
     this.clock = Context.get(context, Clock.Clock)
     this.dispatcher = Context.get(context, Scheduler.Scheduler).makeDispatcher()
-    const { startedAt } = history.get(["payload"]) ?? {}
+    const { startedAt } = history.payload ?? {}
     // If the first run began in the starting transaction, the payload's `startedAt` replaces the mark of the start.
     const start: ReadonlyArray<Mark> = startedAt === undefined ? [] : [[`${Layout.START}0`, startedAt]]
     this.loop = new EventLoop([...start, ...history.marks.splice(0)], this.onChange, this.dispatcher)
@@ -88,7 +88,7 @@ export abstract class RunCore {
    * child has its parent's salt, so it gets the same one if it starts again after a restore of the store.
    */
   get salt(): string {
-    return this.history.get(["payload"])?.salt ?? ""
+    return this.history.payload?.salt ?? ""
   }
 
   /** The real time. The function sees `loop.timeMillis` instead, the time of its latest event. */
