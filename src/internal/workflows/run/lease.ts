@@ -63,6 +63,8 @@ export interface LeasedCommit<B, A, E> {
 export interface LeaseOwner {
   readonly tenant: TenantRuntime
   readonly jointTransactions: JointTransactions
+  /** Returns the real time, as a transaction's `timeMillis` does. */
+  readonly now: () => number
 }
 
 export class Lease {
@@ -79,6 +81,7 @@ export class Lease {
   #expectedRevision = 0
   #lostRuns = 0
   #isLost = false
+  #answeredAt: number | undefined
 
   constructor(owner: LeaseOwner, address: Address, token: Uint8Array, rows: LeasedRows | undefined) {
     const { tenant } = owner
@@ -105,6 +108,11 @@ export class Lease {
   /** Number of runs whose lease has expired since the latest step. */
   get lostRuns(): number {
     return this.#lostRuns
+  }
+
+  /** The time since the store has answered the latest transaction, in milliseconds. */
+  get millisSinceAnswer(): number {
+    return this.#answeredAt === undefined ? 0 : this.#owner.now() - this.#answeredAt
   }
 
   /** Whether the next transaction can check the lease without a read (3). */
@@ -207,6 +215,7 @@ export class Lease {
 
   /** Keeps the rows that a committed attempt has read, unless it has also written one of them (4). */
   #rememberRows(tx: Attempt, rows: LeasedRows): void {
+    this.#answeredAt = this.#owner.now()
     this.#state = rows.state
     this.#lastSeenRows = tx.hasSet(this.#stateKey) || tx.hasSet(this.#jobKey.begin) ? undefined : rows
   }
