@@ -22,7 +22,7 @@ import { getOrCreate } from "../base/collections/getOrCreate.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue } from "../base/encoding/codec.ts"
 import * as Counters from "../base/encoding/counters.ts"
-import { allReads } from "../base/runtime/eager.ts"
+import { allReads, isResolved } from "../base/runtime/eager.ts"
 import { decodeTraceContext, type TraceContext } from "../base/telemetry/traceContext.ts"
 import type { Lane } from "../jobs/definition/lanes.ts"
 import { genericJobScope, type JobScope } from "../jobs/definition/model.ts"
@@ -101,10 +101,12 @@ export const setJob = Effect.fnUntraced(function*(
   lane: Lane = "woken"
 ) {
   const jobScope = jobScopeOf(tx, address)
-  yield* load(jobScope, address.id)
+  const loaded = load(jobScope, address.id)
+  yield* loaded
   const order = target === "due" ? yield* currentOrder(tx) : undefined
   // Another fiber of this transaction may have changed the job during the reads.
-  const before = yield* load(jobScope, address.id)
+  const hasWaited = !isResolved(loaded) || target === "due"
+  const before = yield* hasWaited ? load(jobScope, address.id) : loaded
   const row: StoredJobRow = {
     ...newJobRow(tx, before?.trace ?? decodeTraceContext(state?.trace), state ?? {}, lane),
     scheduledAt: typeof target === "number" ? target : tx.timeMillis,
