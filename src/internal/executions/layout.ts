@@ -65,17 +65,14 @@ export const keyOf = (
   { id, workflow }: Address,
   kind: Kind,
   path: Tuple.Tuple = []
-): Uint8Array => {
-  const elements = WORKFLOWS.concat(workflow, kind, fitToKey(id) as string)
-  for (let index = 0; index < path.length; index++) elements.push(fitToKey(path[index]!))
-  return packTransient(elements, prefix)
-}
+): Uint8Array => packTransient([...WORKFLOWS, workflow, kind, fitToKey(id), ...path.map(fitToKey)], prefix)
 
 export const statusKey = (
   { prefix }: Attempt,
   { id, workflow }: Address,
   state: Pick<State, "status" | "startedAt">
-): Uint8Array => packTransient(WORKFLOWS.concat(workflow, "status", state.status, Math.floor(state.startedAt), id), prefix)
+): Uint8Array =>
+  packTransient([...WORKFLOWS, workflow, "status", state.status, Math.floor(state.startedAt), id], prefix)
 
 /**
  * The position of an entry in the history. The first element selects one of the `History` tables: `"value"` is
