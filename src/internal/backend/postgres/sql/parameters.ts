@@ -51,11 +51,8 @@ const ARRAY_HEADERS = {
   int: headerOf(TYPE_OIDS.int)
 }
 
-const byteLength = (element: Elements[number]): number => {
-  if (typeof element === "number") return 4
-  if (typeof element === "bigint") return 8
-  return element?.length ?? 0
-}
+/** The size of an element of each type, unless that is the element's own length. */
+const FIXED_BYTES = { int: 4, bigint: 8, bytea: undefined }
 
 /** Each element follows its length, which takes four bytes. This length stands for NULL. */
 const NULL_LENGTH = -1
@@ -64,20 +61,22 @@ const NULL_LENGTH = -1
 export const array = <T extends ElementType>(type: T, values: ReadonlyArray<ElementTypes[T]>): Parameter => {
   const elements: Elements = values
   if (elements.length === 0) return null
-  let size = ARRAY_HEADER_BYTES
-  for (const element of elements) size += 4 + byteLength(element)
+  const fixedBytes = FIXED_BYTES[type]
+  let size = ARRAY_HEADER_BYTES + 4 * elements.length
+  for (const element of elements) if (element !== undefined) size += fixedBytes ?? (element as Bytea)!.length
   const buffer = Buffer.allocUnsafe(size)
   buffer.set(ARRAY_HEADERS[type])
   writeUint32(buffer, LENGTH_OFFSET, elements.length)
   let offset = ARRAY_HEADER_BYTES
   for (const element of elements) {
-    const length = byteLength(element)
-    writeUint32(buffer, offset, element === undefined ? NULL_LENGTH : length)
+    const length = element === undefined ? NULL_LENGTH : fixedBytes ?? (element as Bytea)!.length
+    writeUint32(buffer, offset, length)
     offset += 4
+    if (element === undefined) continue
     if (typeof element === "number") writeUint32(buffer, offset, element)
     else if (typeof element === "bigint") buffer.writeBigInt64BE(element, offset)
     else if (typeof element === "string") buffer.write(element, offset, "latin1")
-    else if (element !== undefined) buffer.set(element, offset)
+    else buffer.set(element, offset)
     offset += length
   }
   return buffer
