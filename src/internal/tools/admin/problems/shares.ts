@@ -3,6 +3,7 @@
  * would displace the one whose queue a crashing message blocks. So each kind has a *share* of its own in each definition, job type
  * and workflow, and the problems that exceed their share are counted.
  */
+import { sumAll } from "effect/Number"
 import type { Count } from "../operation/counts.ts"
 import { formatSubject, type Subject } from "../shared/problem.ts"
 
@@ -117,13 +118,12 @@ export const takeShares = <P extends Shared>(
 
 export const concatLists = <P extends Shared>(lists: ReadonlyArray<ProblemList<P>>): ProblemList<P> => {
   const byShare = Map.groupBy(lists.flatMap(({ totals }) => totals), ({ _tag, owner }) => keyOf(_tag, owner))
-  const totals = Array.from(byShare.values(), (parts) =>
-    parts.reduce((a, b) => ({
-      ...a,
-      count: a.count + b.count,
-      omitted: a.omitted + b.omitted,
-      isAtLeast: a.isAtLeast || b.isAtLeast
-    })))
+  const totals = Array.from(byShare.values(), (parts) => ({
+    ...parts[0]!,
+    count: sumAll(parts.map(({ count }) => count)),
+    omitted: sumAll(parts.map(({ omitted }) => omitted)),
+    isAtLeast: parts.some(({ isAtLeast }) => isAtLeast)
+  }))
   return {
     items: lists.flatMap(({ items }) => items),
     totals,
