@@ -186,7 +186,7 @@ test(
     yield* Effect.andThen(untilTrue(() => world.underWay.length === 1), stop)
     yield* Effect.andThen(start(() => wait("audit")), untilShown(world, /^problem .*workflows terminate/m))
     assert.strictEqual(yield* settleByHand(world, TERMINATE), "interrupted")
-    assert.notInclude(yield* world.cli(GET), "ship  ")
+    assert.match(yield* world.cli(GET), /activity +ship +1 +cut off/)
     assert.deepStrictEqual([[...world.paid.values()], world.stock], [[100], 0])
   })
 )

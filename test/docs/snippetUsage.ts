@@ -254,7 +254,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     StockWithSentry: "await $start(StockWithSentry)",
     restockIfPossible: "await $run(Tenant.transact(restockIfPossible))"
   },
-  "docs/operations/cli.md": { breakLock: "await $run(Effect.all([currentLock, breakLock]), StockLive)" },
+  "docs/operations/cli.md": { breakLock: "await $run(breakLock, StockLive)" },
   "docs/guides/indexes.md": {
     inTheirThirties: `$equal((await $run(Effect.andThen(register("a", "a"), inTheirThirties), UserHost)).length, 1)`
   },
