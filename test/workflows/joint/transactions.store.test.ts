@@ -44,7 +44,7 @@ storeSuite((name, backend) => describe(`joint transactions on ${name}`, () => {
       const orders = makeOrders(DurableDeferred.await(Approval))
       const largest = { start: 0, mark: 0, step: 0, suspension: 0, result: 0 }
       const counting = withHook((request, commit) => {
-        const count = (row: keyof typeof ROWS) => executionsIn(request, row).length
+        const count = (row: keyof typeof largest) => executionsIn(request, row).length
         const isOnlyMark = request.mutations.length === count("mark") + 1
         for (const row of ["start", "step", "suspension", "result", ...isOnlyMark ? ["mark"] as const : []] as const) {
           largest[row] = Math.max(largest[row], count(row))
@@ -64,7 +64,7 @@ storeSuite((name, backend) => describe(`joint transactions on ${name}`, () => {
     // Of three joint commits, one is lost on its way to the store, and the response to another is lost.
     const losing = withHook((request, commit) => {
       if (executionsIn(request, "mark").length < 2 || ++jointCount % 3 === 0) return commit
-      return Effect.andThen(jointCount % 3 === 1 ? commit : Effect.void, failWith("CommitUnknown"))
+      return jointCount % 3 === 1 ? Effect.andThen(commit, failWith("CommitUnknown")) : failWith("CommitUnknown")
     })
     return Effect.map(losing(withWorker(orders.layer, executeAndApprove)), () => {
       orders.assertRanOnce()
