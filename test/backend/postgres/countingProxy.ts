@@ -4,6 +4,8 @@ import { type ProxiedConnection, scopedProxy, type Target } from "./proxy.ts"
 
 /** The server ends its response to every query with this message. */
 const READY_FOR_QUERY = "Z".charCodeAt(0)
+/** This message names the kind of statement that has ended. The library calls a procedure only to commit. */
+const COMMAND_COMPLETE = "C".charCodeAt(0)
 /** A message starts with its type, in one byte, and its length without the type, in four. */
 const HEADER_BYTES = 5
 
@@ -13,6 +15,7 @@ export const countingProxy = Effect.fnUntraced(function*(to: Target) {
   /** The connections whose latest request has no response yet. */
   const busy = new Set<ProxiedConnection>()
   let roundTrips = 0
+  let flushes = 0
   proxy.onConnection((connection) => {
     let unparsed = Buffer.alloc(0)
     let isStarting = true
@@ -21,6 +24,7 @@ export const countingProxy = Effect.fnUntraced(function*(to: Target) {
     connection.onData("responses", (data) => {
       unparsed = Buffer.concat([unparsed, data])
       while (unparsed.length >= HEADER_BYTES && unparsed.length > unparsed.readUInt32BE(1)) {
+        if (unparsed[0] === COMMAND_COMPLETE && unparsed.indexOf("CALL", HEADER_BYTES) === HEADER_BYTES) flushes++
         if (unparsed[0] === READY_FOR_QUERY) {
           // The first one ends the handshake.
           if (!isStarting) roundTrips++
@@ -31,5 +35,5 @@ export const countingProxy = Effect.fnUntraced(function*(to: Target) {
       }
     })
   })
-  return { ...proxy, roundTrips: () => roundTrips, isBusy: () => busy.size > 0 }
+  return { ...proxy, roundTrips: () => roundTrips, flushes: () => flushes, isBusy: () => busy.size > 0 }
 })

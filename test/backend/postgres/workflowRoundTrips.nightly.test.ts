@@ -14,6 +14,15 @@ import { trackListeners } from "./listening.ts"
 import { freshSchema, server } from "./support.ts"
 
 const Flow = define("Flow")
+const Parent = define("Parent")
+
+const engineBehind = (proxy: { readonly url: string }) =>
+  Layer.fresh(
+    DgenWorkflow.layer().pipe(
+      Layer.provide(Tenant.layer(["wire"])),
+      Layer.provide(PostgresBackend.layer({ url: proxy.url, schema: freshSchema() }))
+    )
+  )
 
 /** Execution 0 waits for the gate after its steps. A remote caller has its own layers, as another process would. */
 const startWorker = Effect.fnUntraced(function*(steps: number, caller: "local" | "remote" = "local") {
@@ -23,12 +32,7 @@ const startWorker = Effect.fnUntraced(function*(steps: number, caller: "local" |
     for (let index = 0; index < steps; index++) yield* step([], `step ${index}`)
     return n === 0 ? yield* DurableDeferred.await(Gate) : "done"
   }))
-  const engine = Layer.fresh(
-    DgenWorkflow.layer().pipe(
-      Layer.provide(Tenant.layer(["wire"])),
-      Layer.provide(PostgresBackend.layer({ url: proxy.url, schema: freshSchema() }))
-    )
-  )
+  const engine = engineBehind(proxy)
   const local = yield* Layer.build(Layer.provideMerge(worker, engine))
   const context = caller === "local" ? local : yield* Layer.build(engine)
   return Effect.fnUntraced(function*<E, R>(effect: Effect.Effect<unknown, E, R>) {
@@ -58,7 +62,29 @@ describe("round trips of workflows on PostgreSQL", () => {
         Effect.forEach(Array(20).keys(), (n) => count(Flow.execute({ n: first + n })))
       // The first executions read the rows that later ones predict.
       yield* executeTwenty(1)
-      assert.isBelow((yield* countWork(executeTwenty(21))) / 20, 13_500)
+      assert.isBelow((yield* countWork(executeTwenty(21))) / 20, 13_400)
+    }))
+
+  it.effect("three concurrent children share their flushes", () =>
+    Effect.gen(function*() {
+      yield* Effect.andThen(withoutTimersFrom(10), withoutListenerChecks)
+      yield* freezeTime
+      const proxy = yield* countingProxy(server)
+      const workers = Layer.merge(
+        Flow.toLayer(() => Effect.andThen(Effect.all([step([], "pack"), step([], "label")]), step([], "ship"))),
+        Parent.toLayer(({ n }) =>
+          Effect.forEach([0, 1, 2], (index) => Flow.execute({ n: 3 * n + index }), { concurrency: 3 }).pipe(
+            Effect.as("done")
+          )
+        )
+      )
+      const context = yield* Layer.build(Layer.provideMerge(workers, engineBehind(proxy)))
+      const counts = yield* Effect.forEach(Array(11).keys(), (n) => {
+        const before = proxy.flushes()
+        return Effect.map(Effect.provideContext(Parent.execute({ n }), context), () => proxy.flushes() - before)
+      })
+      // A conflict between the children's results adds to some of the counts.
+      assert.isAtMost(Math.min(...counts), 8)
     }))
 
   it.effect("an execution with three steps takes 13 round trips if its caller is in another process", () =>
