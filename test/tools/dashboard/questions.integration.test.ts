@@ -69,7 +69,7 @@ browserTest(
   })
 )
 
-browserTest(
+browserTest.nightly(
   "the dialogs of one message or dead letter show its payload",
   Effect.gen(function*() {
     const hotel = yield* startHotel(false)
@@ -87,7 +87,7 @@ browserTest(
   })
 )
 
-browserTest(
+browserTest.nightly(
   "\"Remove all\" on the tab \"dead\" counts the cancelled jobs, and \"Requeue all\" those with a dead parent",
   Effect.gen(function*() {
     yield* addDeadJobs("acme-1", "other")
@@ -104,7 +104,7 @@ browserTest(
   })
 )
 
-browserTest(
+browserTest.nightly(
   "\"Tuid starts with\" needs no prefix, and a search that finds nothing says that it is case-sensitive",
   Effect.gen(function*() {
     yield* startHotel(true)
@@ -116,7 +116,7 @@ browserTest(
   })
 )
 
-browserTest(
+browserTest.nightly(
   "the queue marks a cast that was sent again, and \"Resume\" names the failed step that it repeats",
   Effect.gen(function*() {
     const hotel = yield* startHotel(false)

@@ -65,7 +65,8 @@ const findDependents = Effect.fnUntraced(function*({ isBrief, isRemoved, onProgr
   const seen = new Set<string>()
   const unread = [...parents]
   let examined = 0
-  while (unread.length > 0 && !(isBrief && examined > MAX_COUNT)) {
+  while (unread.length > 0) {
+    if (isBrief && examined > MAX_COUNT) break
     const next = unread.splice(0, PARENTS_AT_A_TIME)
     const pages = yield* runTransaction((tx) => allReads(next.map((parent) => readPage(tx, parent, isRemoved))))
     for (const page of pages) {
