@@ -19,7 +19,7 @@ import { ServerKeys } from "../../../server/storage/layout/layout.ts"
 import * as Header from "../../../server/storage/rows/header.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type * as Input from "../operation/input.ts"
-import { wouldRepeat } from "../servers/repeats.ts"
+import { wouldRepeat } from "../shared/repeats.ts"
 
 /** The server that a mutation changes, and the tag of its message or durable action. */
 export interface Subject extends Partial<Input.Server> {

@@ -38,9 +38,9 @@ import { type ReadOptions, toDisplayValue, toOptionalDateTime, type Value } from
 import { type Count, countKeys } from "../operation/counts.ts"
 import type { LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
+import { findRepeats } from "../shared/repeats.ts"
 import { mayHaveActed } from "./deadLetterAdvice.ts"
 import { findServer, readServerSummary, type ServerRow } from "./list.ts"
-import { findRepeats } from "./repeats.ts"
 import { makeReadContext, type ReadContext, readWholeState } from "./state.ts"
 
 /** Number of messages at the head of a queue among which a failing one is looked for. */
