@@ -7,7 +7,7 @@ import { CONCURRENCY, executeRepeatedly, type OpenQueue, type Settings, STEPS } 
 /** With the default of a second, a queue would start only one batch of workflows in each second. */
 export const POLL_MILLIS = 10
 
-export const launch = (url: string, config?: DBOSConfig): Promise<void> => {
+export const launch = (url: string, config?: Pick<DBOSConfig, "listenQueues">): Promise<void> => {
   DBOS.setConfig({
     name: "bench",
     systemDatabaseUrl: url,
