@@ -23,7 +23,7 @@ workflowSuite("what an operator is told of an execution", (test) => {
       const ship = step(
         [],
         "ship",
-        Effect.suspend(() => hasOwnVan ? Effect.void : step([], "courier", Effect.fail("no")))
+        Effect.suspend(() => hasOwnVan ? Effect.succeed("") : step([], "courier", Effect.fail("no")))
       )
       yield* Effect.all([startProcess(Held.toLayer(() => ship)), start(), untilStatus("stopped")])
       assert.include(yield* outcomes, "courier failed")

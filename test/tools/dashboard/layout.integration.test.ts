@@ -43,7 +43,7 @@ const seedReminders = Effect.gen(function*() {
       timeZone: "America/Argentina/Buenos_Aires"
     })
   )
-  yield* until(transact(Admin.schedules.list()), ({ items }) => items.length === 1)
+  yield* until(transact(Admin.schedules.list(TYPE)), ({ items }) => items.length === 1)
 })
 
 browserTest.nightly(
