@@ -119,7 +119,7 @@ const startParent = Effect.fnUntraced(function*(count: number, child: (n: number
 
 const untilAtGate = until(detailOf(), ({ waits }) => waits[0]?.name === "gate")
 
-const Secret = Workflow.make("Secret", {
+const Secret = Workflow.make("Secret" as string, {
   payload: { pin: Schema.Redacted(Schema.String) },
   error: Schema.Redacted(Schema.String),
   idempotencyKey: ({ pin }) => Redacted.value(pin)
