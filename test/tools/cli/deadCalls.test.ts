@@ -86,7 +86,9 @@ const ADVICE = /may have given up or sent it again, and a locked handler may hav
 test("the tools advise a check before a dead call is requeued or removed", function*(cli) {
   assert.include((yield* leaveDeadLetters(2)).message, "a locked handler may have acted")
   const [call, , cast] = yield* list
-  assert.match(yield* cli("tenants problems"), ADVICE)
+  const problems = yield* cli("tenants problems")
+  assert.match(problems, ADVICE)
+  assert.include(problems, "requeues the casts, and a workflow's call unless its handler may have acted")
   assert.match(yield* cli("dead-letters remove-all Account ada", "n"), ADVICE)
   for (const verb of ["requeue", "remove"]) {
     assert.match(yield* cli(`dead-letters ${verb} Account ada ${call!.id}`, "n"), ADVICE)

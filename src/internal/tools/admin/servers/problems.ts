@@ -344,7 +344,8 @@ const deadLetters: Rule = ({ deadLetters: count }) =>
     description: `The server has ${plural(count, "dead letter")}.`,
     startedAt: undefined,
     remedy: say`Read the causes with ${command("deadLetters.list")}. After a fix,
-      ${command("deadLetters.requeueAll")} requeues all but the calls. ${DEAD_CALL_ADVICE}`
+      ${command("deadLetters.requeueAll")} requeues the casts, and a workflow's call unless its handler may have
+      acted. It skips all other calls. ${DEAD_CALL_ADVICE}`
   }
 
 const RULES = [
