@@ -1,5 +1,5 @@
 /** Tests that the question of a command says all that will happen, and that its counts are those of the result. */
-import { assert, it } from "@effect/vitest"
+import { assert, it, vi } from "@effect/vitest"
 import { Array as Arr, Effect, Layer, Logger, Redacted, Schema, type Scope } from "effect"
 import { Admin, DgenWorkflow, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
@@ -10,7 +10,17 @@ import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { define, step } from "../../workflows/support.ts"
-import { addDeadAction, addDeadJobs, addDeadLetters, Desk, Mail, readDesk, startDesk, tuid } from "../dashboard/desk.ts"
+import {
+  addDeadAction,
+  addDeadJobs,
+  addDeadLetters,
+  Desk,
+  Mail,
+  readDeadLetters,
+  readDesk,
+  startDesk,
+  tuid
+} from "../dashboard/desk.ts"
 import { untilStatus } from "../dashboard/workflowFixture.ts"
 
 const { transact } = Tenant
@@ -28,7 +38,7 @@ const test = (
     const cli: Cli = Effect.fnUntraced(function*(command, answer = "y") {
       const chunks: Array<string> = []
       const out = { write: (text: string) => chunks.push(text) }
-      const args = [...command.split(" "), "--tenant", "app", "--store", `sqlite:${filename}`]
+      const args = [...command.split(/ (?!days$)/), "--tenant", "app", "--store", `sqlite:${filename}`]
       const run = runTo(args, { out, err: out, input: Readable.from([`${answer}\n`]) })
       yield* Effect.catch(run, ({ message }) => Effect.sync(() => out.write(message)))
       return chunks.join("")
@@ -165,6 +175,29 @@ test("the question of an erasure counts the audit records that it changes", func
   for (const id of ["ada", "bob"]) yield* cli(`jobs remove mail ${id}`)
   assert.match(yield* cli("audit erase ada"), /from 1 audit record\..*Erased the id from 1 audit record/s)
 })
+
+test("the question of a shorter retention counts the audit records that it deletes", function*(cli) {
+  yield* addDeadJobs("ada", "bob")
+  for (const id of ["ada", "bob"]) yield* cli(`jobs remove mail ${id}`)
+  const ask = Effect.fnUntraced(function*(daysLater: number) {
+    const now = Date.now
+    const clock = vi.spyOn(Date, "now").mockImplementation(() => now() + daysLater * 86_400_000)
+    return yield* Effect.ensuring(cli("audit set-retention 30 days", "n"), Effect.sync(() => clock.mockRestore()))
+  })
+  assert.include(yield* ask(29), "This deletes 0 audit records now.")
+  assert.include(yield* ask(31), "This deletes 2 audit records now.")
+})
+
+test(
+  "servers cast says that its message has become a dead letter, and does not mistake an earlier one",
+  function*(cli) {
+    yield* Effect.andThen(startDesk(), addDeadLetters(1))
+    assert.notInclude(yield* cli(`servers cast Desk ada Note {"text":"a"}`), "dead letter")
+    const output = yield* cli("servers cast Desk ada Crash")
+    assert.include(output, `has become the dead letter ${(yield* readDeadLetters)[1]}: `)
+    assert.include(output, "a bug")
+  }
+)
 
 test("a cast that was sent again is marked in the queue and in the audit trail, and is handled once", function*(cli) {
   const desk = yield* startDesk()

@@ -1,17 +1,22 @@
 /**
- * Replaces the default behaviour of two CLI commands. `servers get` begins with what is wrong and the commands that
- * repair it. `servers kill` also waits until the server's events are deleted.
+ * Replaces the default behaviour of three CLI commands. `servers get` begins with what is wrong and the commands that
+ * repair it. `servers kill` also waits until the server's events are deleted, and `servers cast` says if its message
+ * becomes a dead letter at once.
  */
 import * as Effect from "effect/Effect"
-import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
+import { quoteArgument, sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { readLastId } from "../../../queue/deadLetters.ts"
 import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
+import { summarizeError } from "../../admin/display/errorSummary.ts"
 import { formatAge, formatAgo, formatCount, formatTime, plural } from "../../admin/display/format.ts"
 import { formatLiveness } from "../../admin/display/status.ts"
+import { runTransaction } from "../../admin/operation/scan.ts"
+import { awaitDeadLetter } from "../../admin/servers/castOutcome.ts"
 import type { ServerDetail } from "../../admin/servers/detail.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
 import { detailView, printMutation, view } from "../commands/adminOperations.ts"
-import { type Field, toLines, write, writeFields } from "../terminal/output.ts"
+import { type Field, toLines, write, writeFields, writeNote } from "../terminal/output.ts"
 import { formatValueBlock, formatValueInline } from "../terminal/values.ts"
 import { writeProblem } from "./problem.ts"
 
@@ -92,4 +97,18 @@ const kill = view(
   })
 )
 
-export const serverViews = [get, kill]
+const cast = view(
+  serverOperations.cast,
+  Effect.fnUntraced(function*(input, flags) {
+    const lastId = yield* runTransaction(readLastId)
+    yield* printMutation(serverOperations.cast, input, flags)
+    // The message is sent. If the command failed now, the operator would send it again.
+    const letter = yield* Effect.catchCause(awaitDeadLetter(input, lastId), () => Effect.undefined)
+    if (letter === undefined) return
+    yield* writeNote(
+      `The message has become the dead letter ${letter.id}: ${summarizeError(sanitizeText(letter.cause))}`
+    )
+  })
+)
+
+export const serverViews = [get, kill, cast]

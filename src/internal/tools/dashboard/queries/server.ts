@@ -15,6 +15,7 @@ import { summarizeError } from "../../admin/display/errorSummary.ts"
 import type * as Input from "../../admin/operation/input.ts"
 import { readManifest } from "../../admin/operation/nameLookup.ts"
 import { runTransaction } from "../../admin/operation/scan.ts"
+import { MAX_DEAD_LETTER_ROWS } from "../../admin/servers/castOutcome.ts"
 import { serverActions } from "../../admin/servers/durableActions.ts"
 import { serverKeysFor } from "../../admin/servers/list.ts"
 import { outlinePayload } from "../../admin/servers/payloadOutline.ts"
@@ -74,8 +75,6 @@ const readOutline = ({ definition = "", tag }: Params) =>
  * remembers that key. If it is one of the latest dead letters, `deadLetterCause` says why.
  */
 export type CastReceipt = Effect.Success<ReturnType<typeof readReceipt>>
-
-const MAX_DEAD_LETTER_ROWS = 100
 
 const readReceipt = ({ definition: name, tuid }: Input.Server, idempotencyKey: string) =>
   runTransaction(Effect.fnUntraced(function*(tx) {
