@@ -1,14 +1,16 @@
 /** Tests what the tools say about an execution's children, its callers, and its activities that were cut off. */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Latch, Redacted, Schema } from "effect"
-import { Admin, Tenant } from "effect-dgen"
+import { Admin, DurableMailbox, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import { formatOutcome } from "../../src/internal/tools/admin/display/steps.ts"
 import { until, untilTrue } from "../support/until.ts"
 import {
   awaitGate,
   Child,
   concurrently,
   detailOf,
+  Flow,
   inOrder,
   start,
   startFlow,
@@ -218,6 +220,46 @@ workflowSuite("the children and the callers of an execution", (test) => {
       assert.deepStrictEqual((yield* transact(Admin.servers.get(...AT))).workflowCalls, { count: 2, isAtLeast: false })
       yield* release
       assert.deepStrictEqual((yield* list).map(({ idempotencyKey }) => idempotencyKey), ["1"])
+    })
+  )
+})
+
+workflowSuite("how the tools name and order work", (test) => {
+  test(
+    "steps of the same millisecond are in the order in which they ran",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* startFlow(inOrder(step(log, "reserve"), step(log, "charge"), step(log, "ship"), step(log, "bill")))
+      yield* start()
+      assert.deepStrictEqual((yield* untilStatus("succeeded")).steps.items.map(({ name }) => name), log)
+    })
+  )
+
+  test(
+    "the list of processes names a running execution by its key",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* Effect.all([startFlow(step(log, "charge", Effect.never)), start(), untilTrue(() => log.length === 1)])
+      const { items } = yield* Admin.processes.list()
+      assert.deepStrictEqual(items.flatMap(({ leases }) => leases).map(({ idempotencyKey }) => idempotencyKey), ["1"])
+    })
+  )
+
+  test(
+    "the values of a mailbox are in their order, and those that nobody has taken are marked",
+    Effect.gen(function*() {
+      const Votes = DurableMailbox.make("votes", { payload: Schema.Number, idempotencyKey: String })
+      yield* startFlow(inOrder(Effect.map(DurableMailbox.take(Votes), String), awaitGate))
+      yield* start()
+      const numbers = Array.range(1, 11)
+      yield* transact(
+        Effect.forEach(numbers, (value) => DurableMailbox.sendTx(Votes, { workflow: Flow, key: "1", value }))
+      )
+      const { steps } = yield* until(detailOf(), ({ mailboxes }) => mailboxes[0]?.taken === 1)
+      assert.deepStrictEqual(
+        steps.items.map((each) => `${each.mailbox?.number} ${formatOutcome(each)}`),
+        numbers.map((number) => `${number} ${number === 1 ? "succeeded" : "not taken"}`)
+      )
     })
   )
 })

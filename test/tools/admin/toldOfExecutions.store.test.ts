@@ -49,6 +49,7 @@ workflowSuite("what an operator is told of an execution", (test) => {
         detailOf(),
         ({ ending, status }) => ending !== undefined && status === "suspended"
       )
+      assert.include(ending!.description, `its interrupted child to end (workflow "Child", key "1")`)
       replay.isSlow = true
       yield* Effect.all([resume, until(Effect.sync(() => replay.hasBegun), Boolean), Effect.sleep("1 second")])
       assert.deepStrictEqual((yield* detailOf()).ending, ending)

@@ -16,9 +16,11 @@ const GET: Command = { verb: "get", flags: "" }
 const INTERRUPT: Command = { verb: "interrupt", flags: "" }
 const INTERRUPT_UNSAFELY: Command = { verb: "interrupt", flags: "--unsafe" }
 
-/** Completes the sentence "The execution waits for". */
-export const describeAwaitedEnd = ({ count, id = "", kind, name }: AwaitedEnd): string => {
-  const child = Layout.formatAddress({ workflow: name, id })
+/** Completes the sentence "The execution waits for". A child is named by its id, unless the caller may show its key. */
+export const describeAwaitedEnd = ({ count, id = "", kind, name }: AwaitedEnd, childKey?: string): string => {
+  const child = childKey
+    ? `workflow ${formatElement(name)}, key ${formatElement(childKey)}`
+    : Layout.formatAddress({ workflow: name, id })
   const work = {
     activity: `its cancelled activity ${formatElement(name)} to end`,
     child: `its interrupted child to end (${child})`,

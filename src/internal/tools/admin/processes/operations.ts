@@ -21,6 +21,7 @@ import * as Listing from "../../../jobs/operations/list.ts"
 import { Projections } from "../../../server/features/events/projectionRows.ts"
 import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { withAttempt } from "../../../store/transaction/attempt/service.ts"
 import { formatAge } from "../display/format.ts"
 import { formatLiveness } from "../display/status.ts"
 import { type ElementRow, parseElementArgument, printElement, toElementRow, type Tuid } from "../display/tupleSyntax.ts"
@@ -39,6 +40,7 @@ import {
   type RegisteredProcess,
   Registry
 } from "../shared/liveness.ts"
+import { readExecutionRows } from "../workflows/list.ts"
 
 /**
  * A process, as returned by `Admin.processes.list`.
@@ -69,8 +71,10 @@ export interface ProcessRow extends ProcessRef {
   readonly locks: ReadonlyArray<
     { readonly definition: string; readonly tuid: Tuid; readonly tag: string; readonly acquiredAt: DateTime.Utc }
   >
-  /** The running jobs whose lease it holds. */
-  readonly leases: ReadonlyArray<Pick<JobRow, "type" | "id" | "action" | "onEnd">>
+  /** The running jobs whose lease it holds. That of an execution has its idempotency key, unless its payload has redacted fields. */
+  readonly leases: ReadonlyArray<
+    Pick<JobRow, "type" | "id" | "action" | "onEnd"> & { readonly idempotencyKey?: string }
+  >
   /** Whether `locks` or `leases` may be incomplete, because the bounded search for them ended early. */
   readonly isTruncated: boolean
 }
@@ -154,15 +158,35 @@ const readLocks = Effect.fnUntraced(function*(server: string) {
   return { held, isTruncated: cursor !== undefined }
 })
 
+/** Returns the idempotency keys of the executions that these jobs run, by id. */
+const readExecutionKeys = (type: Tuple.Element, jobs: ReadonlyArray<{ readonly id: Tuple.Element }>) =>
+  withAttempt((tx) => {
+    const workflow = workflowOf(type)
+    const addresses = workflow === undefined ? [] : jobs.map(({ id }) => ({ workflow, id: String(id) }))
+    return Effect.map(
+      readExecutionRows(tx, addresses),
+      (rows) => new Map(rows.map((row) => [row.id, row.idempotencyKey]))
+    )
+  })
+
 const readLeases = Effect.fnUntraced(function*(registry: Registry, type: Tuple.Element) {
-  const readPage = (limit: number, cursor: string | undefined) =>
-    Effect.map(Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit, cursor })), (page) => ({
-      cursor: page.cursor,
-      items: page.rows.map(({ id, row }) => ({
+  const readPage = Effect.fnUntraced(function*(limit: number, cursor: string | undefined) {
+    const page = yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit, cursor }))
+    const keys = yield* readExecutionKeys(type, page.rows)
+    const items = page.rows.map(({ id, row }) => {
+      const idempotencyKey = keys.get(String(id))
+      return {
         owner: registry.findOwner(Bytes.toHex(row.token!), Infinity, ["worker", type])?.id,
-        item: { type: toElementRow(type), id: toElementRow(id), ...toJobServers(type, row) }
-      }))
-    }))
+        item: {
+          type: toElementRow(type),
+          id: toElementRow(id),
+          ...toJobServers(type, row),
+          ...idempotencyKey && { idempotencyKey }
+        }
+      }
+    })
+    return { cursor: page.cursor, items }
+  })
   const source = adaptively(Listing.PAGE_LIMIT, readPage)
   const { cursor, items } = yield* collect(source, LEASE_SEARCH)
   return { held: items, isTruncated: cursor !== undefined }
@@ -237,7 +261,13 @@ const formatLeases = (leases: ProcessRow["leases"]): string => {
     const workflow = workflowOf(parseElementArgument(type.text))
     return workflow === undefined ? type.text : `workflow ${workflow}`
   })
-  const lines = Array.from(byTitle, ([title, jobs]) => `${title}: ${jobs.map(({ id }) => id.text).join(", ")}`)
+  const lines = Array.from(
+    byTitle,
+    ([title, jobs]) =>
+      `${title}: ${
+        jobs.map(({ id, idempotencyKey }) => idempotencyKey ? printElement(idempotencyKey) : id.text).join(", ")
+      }`
+  )
   return lines.join("\n")
 }
 

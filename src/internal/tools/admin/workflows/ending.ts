@@ -52,7 +52,7 @@ export const readEnding = Effect.fnUntraced(function*(
     childId: end.id,
     ...key && { childIdempotencyKey: key },
     startedAt: toDateTime(end.since),
-    description: sanitizeText(`The execution waits for ${describeAwaitedEnd(end)}.`),
+    description: sanitizeText(`The execution waits for ${describeAwaitedEnd(end, key)}.`),
     remedy: join(remedy, "")
   }
 })

@@ -10,7 +10,7 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import * as Chunks from "../../../store/transaction/operations/chunks.ts"
-import type { Mark } from "../../../workflows/replay/marks.ts"
+import { keyOfId, type Mark } from "../../../workflows/replay/marks.ts"
 import { unstartedOf } from "../../../workflows/storage/cutOffEntries.ts"
 import { decodeEntry, fromEventKey, isFinished, isStep, keyOf, type State } from "../../../workflows/storage/layout.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
@@ -47,6 +47,10 @@ const readLatestMarks = Effect.fnUntraced(function*({ address, tx }: Reader) {
   })
   return { marks, isComplete: rows.length < limit }
 })
+
+/** Returns the position at which the function has received each event, by the event's key. */
+const rankEvents = (marks: ReadonlyArray<TimedMark>): ReadonlyMap<string, number> =>
+  new Map(marks.flatMap(({ mark: [id, fact] }, rank) => typeof fact === "number" ? [[keyOfId(id), rank]] : []))
 
 /** Returns the latest notes about activities. `enclosing` is the key of the activity inside which one has run. */
 const listNotes = (marks: ReadonlyArray<TimedMark>) =>
@@ -109,7 +113,7 @@ const readStepsWithoutResult = Effect.fnUntraced(
     ]
     const end = offset + limit
     const items = (yield* allReads(reads.slice(offset, end).map((read) => read()))).flat()
-    return { items, next: end < reads.length ? end : undefined }
+    return { items, marks, next: end < reads.length ? end : undefined }
   }
 )
 
@@ -123,9 +127,9 @@ export const readStepsWithFailed = Effect.fnUntraced(
     yield* Pagination.validateCursor(cursor)
     const [offset] = cursor === undefined ? [0] : Cursor.splitLabel(cursor)
     if (typeof offset !== "number" || state === undefined) return yield* readSteps(reader, paging)
-    const { items, next } = yield* readStepsWithoutResult(reader, state, Math.max(0, offset), limit)
+    const { items, marks, next } = yield* readStepsWithoutResult(reader, state, Math.max(0, offset), limit)
     const page = next === undefined
-      ? yield* readSteps(reader, { ...paging, limit: limit - items.length, cursor: undefined })
+      ? yield* readSteps(reader, { ...paging, limit: limit - items.length, cursor: undefined }, rankEvents(marks))
       : { items: [], cursor: Cursor.withLabel(next) }
     return { ...page, items: [...page.items, ...items].sort(compareSteps) }
   }

@@ -66,7 +66,6 @@ export const executionView = view(
       ["status", detail.isTerminated ? `${detail.status}, terminated by an operator` : formatStatus(detail)],
       ["problem", detail.problem?.message],
       ["ending", ending && `${ending.description} That began at ${formatTime(ending.startedAt)}. ${ending.remedy}`],
-      ["child key", ending?.childIdempotencyKey],
       ...unsettled === undefined ? [] : listLines(unsettled),
       ["queued", detail.queued?.message],
       ["started", formatTime(detail.startedAt)],

@@ -92,9 +92,15 @@ const Process = ({ now, row }: { readonly row: Row<"processes.list">; readonly n
           name="Running executions"
           items={row.leases.flatMap((lease) => {
             const [workflow, id] = [workflowOf(lease), String(lease.id.json)]
+            const { idempotencyKey } = lease
             return workflow === undefined
               ? []
-              : [<SubjectLink key={id} subject={{ _tag: "Execution", workflow, id }} />]
+              : [
+                <SubjectLink
+                  key={id}
+                  subject={{ _tag: "Execution", workflow, id, ...idempotencyKey && { idempotencyKey } }}
+                />
+              ]
           })}
         />
       </dl>

@@ -1,7 +1,7 @@
 // The timeline of an execution: one page of its recorded steps, and then those that are open, as bars on one time axis.
 // Each row also has its times as text, for screen readers and because the axis can be shortened.
 import { useLayoutEffect, useRef, useState } from "preact/hooks"
-import { CUT_OFF_ADVICE } from "../../../../admin/display/steps.ts"
+import { CUT_OFF_ADVICE, formatOutcome } from "../../../../admin/display/steps.ts"
 import type { Responses } from "../../../api/types.ts"
 import { queryPath, usePolled } from "../../api.ts"
 import {
@@ -155,7 +155,7 @@ const Axis = ({ axis, endsNow }: { readonly axis: TimeAxis; readonly endsNow: bo
 
 const outcomeOf = (step: Step, data: ExecutionPage): { label: string; tone: Tone } => {
   const { exit, kind } = step
-  if (exit !== undefined) return { label: step.isCutOff ? "cut off" : exit.outcome, tone: TONES[exit.outcome] }
+  if (exit !== undefined) return { label: formatOutcome(step), tone: step.isUntaken ? "plain" : TONES[exit.outcome] }
   if (data.failures.some(isOf(step)) && !data.activities.some(isOf(step))) return { label: "failed", tone: "bad" }
   if (isFinished(data)) return { label: "unfinished", tone: "plain" }
   if (step.call?.waitsFor === "requeue") return { label: "dead letter", tone: "bad" }
