@@ -98,7 +98,7 @@ export const seedRollout = Effect.fnUntraced(function*(count: number) {
   yield* start(Rollout, "firmware-7.2")
   yield* until(
     Tenant.transact(Admin.workflows.types({ workflow: "Flash" })),
-    ({ items: [row] }) => row!.counts.succeeded + row!.counts.failed === count - 1
+    ({ items: [row] }) => row !== undefined && row.counts.succeeded + row.counts.failed === count - 1
   )
   yield* until(
     Tenant.transact(Admin.workflows.get("Rollout", "firmware-7.2", { limit: 1 })),
