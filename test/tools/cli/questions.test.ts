@@ -9,6 +9,7 @@ import { Examples } from "../../../src/internal/tools/admin/operation/examples.t
 import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
+import { AT, Bank, MAIN } from "../../workflows/serverCalls/bank.ts"
 import { define, step } from "../../workflows/support.ts"
 import {
   addDeadAction,
@@ -211,6 +212,29 @@ test("a cast that was sent again is marked in the queue and in the audit trail, 
   assert.deepStrictEqual(marked(yield* cli("audit list"), "servers.cast"), [false, true, true, false, false])
   yield* transact(Admin.messages.remove("Desk", tuid, lock!.token))
   assert.deepStrictEqual(yield* desk.call("Read"), ["handled", "queued", "other"])
+})
+
+test("the questions about a workflow's call say whether its execution then fails or goes on waiting", function*(cli) {
+  const Payment = define("Payment")
+  const pay = DgenWorkflow.call({
+    name: "pay",
+    server: Bank,
+    ...MAIN,
+    message: "Pay",
+    payload: "ref",
+    timeout: "1 hour"
+  })
+  yield* Layer.build(Layer.provide(Payment.toLayer(() => Effect.orDie(pay)), DgenWorkflow.layer()))
+  yield* transact(DgenWorkflow.startTx(Payment, { n: 1 }))
+  const queue = Effect.orElseSucceed(transact(Admin.servers.queue(...AT)), () => ({ items: [] }))
+  const { items: [message] } = yield* until(queue, ({ items }) => items.length === 1)
+  assert.include(yield* cli(`messages remove Bank main ${message!.id}`, "n"), "the call fails, which can start")
+  assert.include(yield* cli(`messages dead-letter Bank main ${message!.id}`), "it goes on waiting")
+  yield* until(transact(Admin.workflows.get("Payment", "1")), ({ waits }) => waits[0]?.call?.waitsFor === "requeue")
+  const { items: [letter] } = yield* transact(Admin.deadLetters.list(...AT))
+  assert.include(yield* cli(`dead-letters remove Bank main ${letter!.id}`, "n"), "the call fails, which can start")
+  assert.include(yield* cli("dead-letters remove-all Bank main", "n"), "That includes 1 call by workflows.")
+  assert.notInclude(yield* cli(`dead-letters requeue Bank main ${letter!.id}`), "the call fails")
 })
 
 test("a resume names the failed step that it runs again, and no recorded one", function*(cli) {

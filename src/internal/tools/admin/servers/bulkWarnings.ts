@@ -28,6 +28,7 @@ type Selection = Input.Server & { readonly upTo: string | undefined }
 interface Letter {
   readonly tag: string
   readonly isRiskyCall: boolean
+  readonly isFromWorkflow: boolean
   readonly mayHaveActed: boolean
 }
 
@@ -44,6 +45,7 @@ const readDeadLetters = Effect.fnUntraced(function*(selection: Selection, limit:
     return {
       tag: sanitizeText(tag),
       isRiskyCall: DeadLetters.isRiskyCall(letter),
+      isFromWorkflow: caller?.openCall !== undefined,
       mayHaveActed: caller === undefined && mayHaveActed(letter, manifest)
     }
   })
@@ -76,10 +78,12 @@ class Survey {
   readonly riskyCalls = new Tally()
   readonly others = new Tally()
   mayHaveActed = 0
+  workflowCalls = 0
 
-  add({ isRiskyCall, mayHaveActed, tag }: Letter): this {
+  add({ isFromWorkflow, isRiskyCall, mayHaveActed, tag }: Letter): this {
     for (const tally of [this.all, isRiskyCall ? this.riskyCalls : this.others]) tally.add(tag)
     if (mayHaveActed) this.mayHaveActed++
+    if (isFromWorkflow) this.workflowCalls++
     return this
   }
 }
@@ -113,7 +117,12 @@ export const warnOfRequeueAll = warnOfDeadLetters(
 
 export const warnOfRemoveAll = warnOfDeadLetters(
   0,
-  ({ all }) => `This removes ${plural(all.total, "dead letter")}. By message: ${all}.`
+  ({ all, workflowCalls }) => String(join([
+    `This removes ${plural(all.total, "dead letter")}. By message: ${all}.`,
+    workflowCalls > 0 &&
+    `That includes ${plural(workflowCalls, "call")} by workflows. Each fails in the execution that waits ` +
+      "for it, which can start that execution's compensations."
+  ]))
 )
 
 /** A brief search says nothing, because the log of a script must not keep the ids that are being erased. */

@@ -83,6 +83,8 @@ export interface MessageRow {
   readonly sentAt: DateTime.Utc | undefined
   /** Whether the message is a call, whose caller expects a reply. */
   readonly isCall: boolean
+  /** Present if the message is a `DgenWorkflow.call`. Its execution waits even while the message is a dead letter. */
+  readonly isFromWorkflow?: true
   readonly idempotencyKey: string | undefined
   /**
    * Present in a page of the queue if the server has taken another message with this idempotency key, or the page has an earlier
@@ -226,6 +228,7 @@ const decodeMessage = ({ full, manifest, values }: ReadContext, bytes: Uint8Arra
     payload,
     sentAt: toOptionalDateTime(envelope?.millis || undefined),
     isCall: envelope?.caller !== undefined,
+    ...envelope?.caller?.openCall !== undefined && { isFromWorkflow: true as const },
     idempotencyKey: envelope?.key,
     timer: envelope?.timer?.id,
     bytes: bytes.length,

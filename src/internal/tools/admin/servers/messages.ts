@@ -13,6 +13,7 @@ import { ServerKeys } from "../../../server/storage/layout/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/attempt/service.ts"
 import { dieIfAborted } from "../../../store/transaction/failures/failures.ts"
+import { describeCallerFate } from "../display/deadCalls.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import { join } from "../display/wording.ts"
 import type { LookupError } from "../operation/errors.ts"
@@ -37,7 +38,7 @@ export interface MessageAdmin {
 
   /**
    * Moves a message to the dead letters, with its last error as part of the cause. A waiting caller fails with
-   * `DeadLettered`. The application's dead-letter handler does not run.
+   * `DeadLettered`, but a workflow's execution goes on waiting. The application's dead-letter handler does not run.
    */
   readonly deadLetter: MessageOperation<void>
 
@@ -73,12 +74,13 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
 const retry = onMessage(Messages.retryMessage)
 
 /** Says which message leaves the queue, and what that does to its handler and its caller. */
-const warnOfMessage = Effect.fnUntraced(function*(input: Message) {
+const warnOfMessage = (operation: "deadLetter" | "remove") => Effect.fnUntraced(function*(input: Message) {
   const { item, message } = yield* onMessage((_tx, _keys, found) => Effect.succeed(found))(input)
+  const caller = tryDecode(message)?.caller
   return String(join([
     yield* describeMessage(input, message),
     item === undefined && "Its locked handler has started and will be interrupted, which undoes no side effect.",
-    tryDecode(message)?.caller !== undefined && "If its caller is still waiting, the call fails."
+    describeCallerFate({ isCall: caller !== undefined, isFromWorkflow: caller?.openCall !== undefined }, operation)
   ]))
 })
 
@@ -95,14 +97,14 @@ export const messageOperations = {
   deadLetter: Operation.mutation("messages.deadLetter", {
     arguments: message,
     description: "Move a queued message to the dead letters",
-    warn: warnOfMessage,
+    warn: warnOfMessage("deadLetter"),
     run: onMessage(Messages.deadLetterMessage),
     report: (_, { definition, tuid }) => `Dead-lettered a message of ${formatAddress(definition, tuid)}.`
   }),
   remove: Operation.mutation("messages.remove", {
     arguments: message,
     description: "Permanently remove a queued message",
-    warn: warnOfMessage,
+    warn: warnOfMessage("remove"),
     confirm: ({ definition, id, tuid }) => `Permanently remove message ${id} of ${formatAddress(definition, tuid)}?`,
     run: onMessage(Messages.removeMessage),
     report: (_, { definition, tuid }) => `Deleted a message of ${formatAddress(definition, tuid)}.`

@@ -1,6 +1,11 @@
 // The queue and the dead letters on a server's dashboard page. With their buttons, an operator retries or skips a
 // message that blocks the queue, and requeues dead letters after a fix.
-import { DEAD_CALL_ADVICE, DEAD_CAST_ADVICE } from "../../../../admin/display/deadCalls.ts"
+import {
+  DEAD_CALL_ADVICE,
+  DEAD_CAST_ADVICE,
+  describeCallerFate,
+  WORKFLOW_CALL_FAILS
+} from "../../../../admin/display/deadCalls.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Count, Countdown, Disclosure, RelativeTime, StoredText, Table } from "../../components.tsx"
 import { absoluteTime, storedValue } from "../../format.ts"
@@ -52,7 +57,6 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
     </>
   )
   const name = `${nameOf(message)} of ${serverName(data)}`
-  const caller = message.isCall ? " If its caller is still waiting, the call fails." : ""
   const isLocked = message.id === data.server.lock?.token
   const handler = isLocked
     ? " Its locked handler has started and will be interrupted, which undoes no side effect."
@@ -79,8 +83,7 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
       >
         {subject}{" "}
         will move to the dead letters, from where you can requeue it. The messages behind it will be handled without
-        it.{handler}
-        {caller}
+        it.{handler} {describeCallerFate(message, "deadLetter")}
       </MutationButton>
       <MutationButton
         {...shared}
@@ -90,8 +93,8 @@ export const MessageButtons = ({ data, isFailing = false, message }: {
         successText={`Removed ${name}.`}
         body={{ ...body, operation: "messages.remove" }}
       >
-        {subject} will be permanently deleted{isLocked ? "" : " without being handled"}.{handler}
-        {caller}
+        {subject} will be permanently deleted{isLocked ? "" : " without being handled"}.{handler}{" "}
+        {describeCallerFate(message, "remove")}
       </MutationButton>
     </>
   )
@@ -180,7 +183,7 @@ const DeadLetterButtons = ({ data, letter }: {
 }) => {
   const body = { ...addressOf(data), id: letter.id }
   const name = `the dead letter ${nameOf(letter)} of ${serverName(data)}`
-  const advice = letter.isCall ? DEAD_CALL_ADVICE : letter.mayHaveActed && DEAD_CAST_ADVICE
+  const advice = letter.isCall && !letter.isFromWorkflow ? DEAD_CALL_ADVICE : letter.mayHaveActed && DEAD_CAST_ADVICE
   return (
     <>
       <MutationButton
@@ -202,7 +205,8 @@ const DeadLetterButtons = ({ data, letter }: {
         successText={`Removed ${name}.`}
         body={{ ...body, operation: "deadLetters.remove" }}
       >
-        <code>{nameOf(letter)}</code> will be permanently deleted. {advice}
+        <code>{nameOf(letter)}</code> will be permanently deleted. {letter.isFromWorkflow && WORKFLOW_CALL_FAILS}{" "}
+        {advice}
       </MutationButton>
     </>
   )
