@@ -44,6 +44,8 @@ const takeScreenshots = async (url: string, nowMillis: number, shots: ReadonlyAr
     await page.getByText(text).filter({ visible: true }).first().waitFor()
     if (button !== undefined) await page.getByText(button, { exact: true }).click()
     await page.getByText("Loading …").first().waitFor({ state: "detached" })
+    // The charts load separately, and show no placeholder meanwhile.
+    if (route === "overview") await page.getByText("Longest backlog").waitFor()
     await page.mouse.move(0, 0)
     await page.screenshot({ path: path.join(root, "docs", "images", `${name}.png`) })
   }
