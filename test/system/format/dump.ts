@@ -87,8 +87,8 @@ const VARIABLE_PARTS = [
   // The counters of watch keys, the heartbeat counter of a host.
   ["count", `(%02watch%00.*\t)${BYTE}(?:%00){7}$`],
   ["count", `(^%15%01%02h%00.*\t%94)${BYTE}`],
-  // The longest wait in a queue, which is the sixth counter of the activity.
-  ["wait", `(^%15%01%02r%00%17.*\t${BYTE}{40})${BYTE}{8}`],
+  // The longest backlog and the longest wait, the fifth and sixth counters of the activity, depend on when they are sampled.
+  ["backlog", `(^%15%01%02r%00%17.*\t${BYTE}{32})${BYTE}{16}`],
   ["count", `(^%15%01%02w%00.*\t)${BYTE}(?:%00){7}$`],
   ["count", `(%A8sequence)${BYTE}`],
   // A parent can need one more run before it stays suspended.

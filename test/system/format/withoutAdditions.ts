@@ -105,6 +105,10 @@ const isLastFailure = ({ key }: Backend.KeyValue): boolean => Dump.escape(key).i
 export const isOfLaterWorkflow = ({ key }: Backend.KeyValue): boolean =>
   /%02(Rental|Booking|Talk|Visit|Tour|Usher|Till)%00/.test(Dump.escape(key))
 
+/** A sampler records a backlog also in a period without other activity. Its two counters are the bytes from 32 to 47. */
+const isOnlyBacklog = (row: Backend.KeyValue): boolean =>
+  tableNameOf(row) === "r/tenant" && row.value.every((byte, index) => byte === 0 || (index >= 32 && index < 48))
+
 const EAGER_ACTIONS = /(?<=%02effect-dgen\/durable%00.*%02count%00)%02run%00%02none%00%02running%00$/
 
 /**
@@ -124,7 +128,7 @@ const countAsClaimed = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.Ke
 }
 
 export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
-  countAsClaimed(rows).filter((row) => !isLastFailure(row)).flatMap((row) => {
+  countAsClaimed(rows).filter((row) => !isLastFailure(row) && !isOnlyBacklog(row)).flatMap((row) => {
     const table = tableNameOf(row)
     if (table === undefined) return [row]
     return frozen.has(table) ? [{ key: row.key, value: DROP_FIELDS[table]?.(row.value) ?? row.value }] : []
