@@ -7,6 +7,11 @@ import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import type { TextFilters } from "../../../base/encoding/schemaDescription.ts"
 import { timeToMillis } from "../../../base/options/timeInput.ts"
+import {
+  DATE_SCHEMA_ID,
+  DATE_TIME_UTC_SCHEMA_ID,
+  DATE_TIME_ZONED_SCHEMA_ID
+} from "../../../base/platform/effectInternals.ts"
 
 /** A day, or a time with its offset. The name of a zone can follow in brackets. */
 const ISO_DATE = /^(?:\d{4}|[+-]\d{6})-\d\d-\d\d(?:T\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d:?\d\d)(?:\[.+\])?)?$/
@@ -34,9 +39,9 @@ const zonedDate = makeFilter(
 )
 
 export const PAYLOAD_TEXTS: TextFilters = new Map([
-  ["effect/schema/Date", date],
-  ["effect/schema/DateTimeUtc", date],
-  ["effect/schema/DateTimeZoned", zonedDate],
+  [DATE_SCHEMA_ID, date],
+  [DATE_TIME_UTC_SCHEMA_ID, date],
+  [DATE_TIME_ZONED_SCHEMA_ID, zonedDate],
   ["DateFromString", date],
   ["DateTimeUtcFromString", date],
   ["DateTimeZonedFromString", zonedDate],
