@@ -1,6 +1,6 @@
 /** Tests an operator's retry of an execution that has called a server. Without `force`, no payment is lost or doubled. */
 import { assert } from "@effect/vitest"
-import { Effect, Latch, Schema } from "effect"
+import { Effect, Fiber, Latch, Schema } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { until } from "../../support/until.ts"
@@ -62,6 +62,24 @@ workflowSuite("retries of calls", (test) => {
       assert.deepStrictEqual([(yield* bookOf()).toSorted(), yield* listedOf()], [refs, []])
     })
   )
+
+  for (const isRepeated of [false, true]) {
+    test(
+      `a listed call is no longer listed once a retry has ${isRepeated ? "repeated" : "kept"} it and used its success`,
+      Effect.gen(function*() {
+        const world = { ...withBroken("ship"), provider: Latch.makeUnsafe(false) }
+        const charge = inOrder(quoteOf({ value: "1" }), call("Charge", "a"))
+        const body = Effect.flatMap(Effect.forkDetach(charge), (fork) => inOrder(ship(world), Fiber.join(fork)))
+        yield* Effect.all([startBank(world), startFlow(body), start(), Bank.untilCharging(world), openGate(Flow, 1)])
+        yield* Effect.all([Bank.untilOnlyLockIsAwaited, world.provider.open, outcomeOf()])
+        assert.lengthOf(yield* listedOf(), 1)
+        world.broken.clear()
+        yield* retry(isRepeated ? { from: "quote", force: true } : { from: "ship" })
+        assert.notInclude(yield* outcomeOf(), "failed")
+        assert.deepStrictEqual([world.charges.length, (yield* listedOf()).length], [isRepeated ? 2 : 1, 0])
+      })
+    )
+  }
 
   test(
     "a call whose timeout has ended gets the whole time again",
