@@ -66,7 +66,9 @@ export const bankHost = ({ isDead, nextAnswer, onCall, process, provider }: Worl
   const Locked = Bank.layerLocked({
     Charge: Effect.fnUntraced(function*([name], _, { id: key, tuid: [execution] }) {
       if (isDead()) return yield* Effect.never
-      const answer = nextAnswer(execution, `send ${name}`)
+      const scripted = nextAnswer(execution, `send ${name}`)
+      // A provider does not refuse a key that it has accepted, as it would if a script's refusal followed an outage.
+      const answer = scripted === "declined" && provider.countApplied(execution, name) > 0 ? "ok" : scripted
       yield* onCall
       yield* Effect.catchIf(
         provider.send({ execution, name, key, answer, process }),
