@@ -73,8 +73,8 @@ const READY = "no known work is unfinished"
 const untilReady = Effect.fnUntraced(function*(world: World) {
   const shown = yield* untilEnded(world, GET)
   for (const arrive of world.underWay.splice(0)) arrive()
-  for (const [, child] of shown.matchAll(/^unfinished +child (\w+ \w+)/gm)) {
-    yield* world.cli(`workflows interrupt ${child}`)
+  for (const [, workflow, key] of shown.matchAll(/^unfinished +child (\w+) "(\w+)"/gm)) {
+    yield* world.cli(`workflows interrupt ${workflow} ${key}`)
   }
   // Without a listed request, the tools would wait for five minutes.
   if (keysIn(shown).length === 0) yield* skipHours(1)
