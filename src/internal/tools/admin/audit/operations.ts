@@ -97,7 +97,7 @@ export interface AuditAdmin {
    */
   readonly list: (
     options?: AuditFilter & ListOptions
-  ) => Effect.Effect<ScanPage<UnstableShape<AuditRow>>, InvalidOption, Transaction>
+  ) => Effect.Effect<UnstableShape<ScanPage<AuditRow>>, InvalidOption, Transaction>
 
   /**
    * Sets for how long the tenant keeps its records: at least 1 day, and by default 400 days. Deletes all older records, and
