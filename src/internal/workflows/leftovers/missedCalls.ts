@@ -53,12 +53,3 @@ export const listMissedCalls = (run: Run, hasSucceeded: boolean): ReadonlyArray<
     ...listSentCalls(run.history.entries).filter((call) => isListed(run, call))
   ].map(({ name }) => toCallItem(name))
 }
-
-/**
- * Whether the function has received the success of a call that an earlier end has listed, as it can after an operator's retry.
- * The operator must then not undo it. A retry that repeats a message which may have run needs `force`, and names that call.
- */
-export const isNowReceived = ({ calls }: Run, { isCall, name }: Leftover): boolean => {
-  const latest = isCall === true ? calls.get(name) : undefined
-  return latest?.phase === "ended" && latest.reply?._tag === "Success"
-}
