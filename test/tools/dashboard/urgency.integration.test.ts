@@ -26,7 +26,7 @@ browserTest(
     yield* browse(async () => {
       assert.match((await page.locator(".problem-row").first().textContent())!, /crashing.*zoe/)
       await page.getByRole("link", { name: "List all stuck servers" }).click()
-      await page.getByLabel("Problem").selectOption("crashing")
+      await page.getByRole("combobox", { name: "Problem" }).selectOption("crashing")
       await page.getByText("1 server scanned").waitFor()
       assert.match((await page.locator("tbody").textContent())!, /^\["zoe"\]/)
     })
