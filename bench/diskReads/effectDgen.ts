@@ -91,7 +91,7 @@ const runJob = () => {
   return Effect.andThen(Tenant.transact(Mails.add(id, MAIL)), Effect.promise(() => promise))
 }
 
-export const workflows = Layer.provideMerge(orders, DgenWorkflow.layer({ retention: RETENTION }))
+const workflows = Layer.provideMerge(orders, DgenWorkflow.layer({ retention: RETENTION }))
 
 const LOADS: Record<Operation, Load> = {
   cart: onServers(Carts.Cart.layerHost(Carts.behaviour), (cart) => Carts.addTo(cart, randomUUID())),

@@ -57,9 +57,6 @@ const warmUpRead = (
   warmUpSeconds: 15
 })
 
-const removalRead = (title: string, operation: OldRowsSettings["operation"]) =>
-  warmUpRead(title, operation, "workflows/maintenance/cleaner.ts", { "neighbourKeys(tx, address)": "[]" })
-
 export const FAST_PATHS: Record<string, FastPath> = {
   speculate: {
     title: "Speculative reads",
@@ -123,15 +120,9 @@ export const FAST_PATHS: Record<string, FastPath> = {
   warmIndex: warmUpRead("Warm-up reads of index entries", "index", "server/features/indexes/writer.ts", {
     "this.#tx.hasSet(this.#server.keys.header)) return read": "true) return read"
   }),
-  warmEager: warmUpRead("Warm-up reads of an eager start", "execute", "workflows/start/eagerStart.ts", {
-    "neighbourKeys(tx, address, payload)": "[]"
-  }),
-  warmQueued: warmUpRead("Warm-up reads of a queued start", "startTx", "workflows/storage/stateMachine.ts", {
-    "neighbourKeys(tx, address, payload)": "[]",
-    "neighbourKeys(tx, address, rest[0])": "[]"
-  }),
-  warmRemoval: removalRead("Warm-up reads of a removal: removed executions", "removal"),
-  warmBeside: removalRead("Warm-up reads of a removal: calls beside it", "callBesideRemoval")
+  warmRemoval: warmUpRead("Warm-up reads of a removal", "callBesideRemoval", "workflows/maintenance/cleaner.ts", {
+    "neighbourKeys(tx, address))": "[])"
+  })
 }
 
 /** Keeps PostgreSQL from removing dead rows, as a backup does. */

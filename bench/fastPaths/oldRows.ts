@@ -1,15 +1,14 @@
 /** The workloads whose commits write among the old rows of a large store. */
-import { Effect, Layer, Metric, Random, Schema } from "effect"
-import { DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { Effect, Layer, Random, Schema } from "effect"
+import { DgenServer, DgenWorkflow, type Tenant } from "effect-dgen"
 import { randomInt, randomUUID } from "node:crypto"
 import { EMPTY_CART } from "../carts/cart.ts"
 import { defineCarts } from "../carts/effectDgen.ts"
-import { assign, tickets, workflows } from "../diskReads/effectDgen.ts"
-import { Order, orders } from "../largeStore/application.ts"
+import { assign, tickets } from "../diskReads/effectDgen.ts"
+import { orders } from "../largeStore/application.ts"
 import { Store } from "../largeStore/stores.ts"
 import { startApplication } from "../support/library.ts"
 import { closedLoop, type Participant } from "../support/load.ts"
-import { sum } from "../support/statistics.ts"
 
 /** A host caches a tenth of them. */
 const SERVERS = 100_000
@@ -54,16 +53,6 @@ const onServers = (host: Layer.Layer<never, unknown, Tenant.Tenant>, call: Actio
 const fillExecutions: Load["fill"] = async ({ folder, url }) =>
   (await Store.empty(folder, url)).fill(folder, "executions", EXECUTIONS)
 
-const besideExecutions = (action: Action): Load => ({
-  fill: fillExecutions,
-  start: repeat(workflows as Application, action)
-})
-
-const startAndAwait = () => {
-  const payload = { id: randomUUID() }
-  return Effect.andThen(Tenant.transact(DgenWorkflow.startTx(Order, payload)), Order.execute(payload))
-}
-
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
   state: Schema.Int,
@@ -75,44 +64,27 @@ const counters = Counter.layerHost(Counter.behaviour({
   handlers: { Add: (_, calls) => DgenServer.reply(undefined, calls + 1) }
 }))
 
-const countRemoved = Effect.map(
-  Metric.snapshot,
-  (metrics) =>
-    sum(metrics.map(({ id, state }) => id === "effect_dgen_jobs_removed_total" ? Number((state as any).count) : 0))
-)
-
 /**
  * Removes the expired executions while each process has `callers` callers of as many counters. The cleaner runs only during
  * a round, so that it does not work in the other contender's turn.
  */
-const removal = (counted: "calls" | "removals"): Load => ({
+const callBesideRemoval: Load = {
   fill: fillExecutions,
   start: async ({ callers, processIndex, url }) => {
     const runtime = await startApplication(url, counters)
     const add = () => Effect.flatMap(Counter.client({ tuid: [processIndex, randomInt(callers)] }), (c) => c.call("Add"))
     const call = closedLoop(callers, () => runtime.runPromise(add()))
     const cleaner = Layer.provide(orders, DgenWorkflow.layer({ retention: "7 days" }))
-    return (seconds) =>
-      runtime.runPromise(Effect.provide(
-        Effect.gen(function*() {
-          const before = yield* countRemoved
-          const tally = yield* Effect.promise(() => call(seconds))
-          return counted === "calls" ? tally : { ...tally, completed: (yield* countRemoved) - before }
-        }),
-        cleaner
-      ))
+    return (seconds) => runtime.runPromise(Effect.provide(Effect.promise(() => call(seconds)), cleaner))
   }
-})
+}
 
 const Carts = defineCarts({ initial: EMPTY_CART, timeout: 60_000 })
 
 const LOADS = {
   cart: onServers(Carts.Cart.layerHost(Carts.behaviour), (cart) => Carts.addTo(cart, randomUUID())),
   index: onServers(tickets, assign),
-  execute: besideExecutions(() => Order.execute({ id: randomUUID() })),
-  startTx: besideExecutions(startAndAwait),
-  removal: removal("removals"),
-  callBesideRemoval: removal("calls")
+  callBesideRemoval
 }
 
 export const start = async (settings: OldRowsSettings) => {

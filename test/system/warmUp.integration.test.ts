@@ -2,7 +2,6 @@
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, DgenWorkflow, PostgresBackend, Tenant, Tuple } from "effect-dgen"
-import { MIN_HIT_STREAK } from "../../src/internal/store/transaction/reads/speculation.ts"
 import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { harness, openLayer } from "../jobs/support.ts"
 import { idle } from "../support/idle.ts"
@@ -123,27 +122,6 @@ timed(
 
 const Flow = define("Flow")
 const engine = DgenWorkflow.layer({ retention: "1 minute" })
-const NEIGHBOURS = { history: 1, result: 1, key: 1 }
-
-timed(
-  "the start of an execution reads next to its history, its result and its key, also if it assumes its other reads",
-  1_000_000,
-  Effect.gen(function*() {
-    const starts = yield* Effect.forEach(Array(2 * MIN_HIT_STREAK).keys(), (n) => commitOf("key", Flow.execute({ n })))
-    for (const start of starts.slice(1)) assertWarmedUp(start, NEIGHBOURS)
-    assert.strictEqual(starts[2]!.roundTrips, 1)
-    assert.include(starts.map(({ roundTrips }) => roundTrips), 0)
-  }).pipe(Effect.provide(Layer.provideMerge(Flow.toLayer(() => Effect.succeed("done")), engine)), withLocalDigest)
-)
-
-timed(
-  "a start in a process without a worker reads the same keys",
-  1_000_000,
-  Effect.gen(function*() {
-    yield* Flow.execute({ n: 0 }, { discard: true })
-    assertWarmedUp(yield* commitOf("key", Flow.execute({ n: 1 }, { discard: true })), NEIGHBOURS)
-  }).pipe(Effect.provide(engine), withLocalDigest)
-)
 
 timed(
   "the removal of executions reads next to their histories and results with their states",

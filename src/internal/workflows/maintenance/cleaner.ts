@@ -19,7 +19,7 @@ import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { withWarmUp } from "../../store/transaction/reads/warmUp.ts"
-import { type Address, isUnfinished, keyOf, neighbourKeys, readState, type State } from "../storage/layout.ts"
+import { type Address, isUnfinished, keyOf, readState, type State } from "../storage/layout.ts"
 import { clearRows, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
 import { isUnsettled } from "../storage/unsettled.ts"
 
@@ -33,6 +33,12 @@ const MIN_DELAY_MILLIS = 1_000
  */
 const needsResult = (parent: State | undefined, child: State | undefined): boolean =>
   parent?.status === "failed" ? parent.updatedAt < (child?.updatedAt ?? 0) : isUnfinished(parent)
+
+/** Returns keys next to the rows that a removal clears without reading them. No row has these keys, so a read costs little. */
+const neighbourKeys = (tx: Attempt, address: Address): ReadonlyArray<Uint8Array> => [
+  keyOf(tx, address, "history"),
+  keyOf(tx, address, "result")
+]
 
 /**
  * Removes the rows of an execution whose retention has ended, unless a parent needs its result or an operator has yet
