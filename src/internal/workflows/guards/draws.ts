@@ -12,6 +12,7 @@
 import type * as Effect from "effect/Effect"
 import * as SchemaAST from "effect/SchemaAST"
 import type * as Workflow from "effect/workflow/Workflow"
+import { LazyMap } from "../../base/collections/lazyCollections.ts"
 import type { Draw } from "../../base/runtime/draws.ts"
 import { varyingFieldsOf } from "../definition/limitsAndOptions.ts"
 import type { AnyFiber } from "../run/fiberTree.ts"
@@ -56,7 +57,7 @@ export class Draws {
   hasRedrawn = false
   readonly #run: Run
   /** The draws that are not judged yet (1). An id in text form is its own key, and any other draw has its fiber. */
-  readonly #pending = new Map<string | AnyFiber, Finding>()
+  readonly #pending = new LazyMap<string | AnyFiber, Finding>()
 
   constructor(run: Run) {
     this.#run = run

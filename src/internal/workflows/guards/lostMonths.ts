@@ -8,6 +8,7 @@
  * 2. The fiber stores no deadline from the shortened duration. The repaired code would find it under its sleep's name.
  */
 import * as Effect from "effect/Effect"
+import { LazySet } from "../../base/collections/lazyCollections.ts"
 import type { AnyFiber } from "../run/fiberTree.ts"
 import type { Run } from "../run/runState.ts"
 import { isFunctionCode, mayRefund } from "./plainJavaScript.ts"
@@ -19,7 +20,7 @@ const PROBLEM = "the function gives Effect a Temporal.Duration with months or ye
 
 export class LostMonths {
   readonly #run: Run
-  readonly #refusedFibers = new Set<AnyFiber>()
+  readonly #refusedFibers = new LazySet<AnyFiber>()
   #isWarningDue = false
 
   constructor(run: Run) {

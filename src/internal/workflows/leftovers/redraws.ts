@@ -8,6 +8,7 @@
  *
  * Owner: the run. The item is stored with the activity's result, because a later replay does not run that activity.
  */
+import { LazySet } from "../../base/collections/lazyCollections.ts"
 import { fitToKey } from "../../executions/fitToKey.ts"
 import type { AnyFiber } from "../run/fiberTree.ts"
 import { CurrentFinalizer } from "../run/finalizers.ts"
@@ -20,7 +21,7 @@ export class Redraws {
   readonly #cutOffs: CutOffs
   readonly #hasRedrawn: () => boolean
   /** The activities that an earlier run has started, or may have. */
-  readonly #startedEarlier = new Set<string>()
+  readonly #startedEarlier = new LazySet<string>()
 
   constructor(run: Run, cutOffs: CutOffs, hasRedrawn: () => boolean) {
     this.#run = run
