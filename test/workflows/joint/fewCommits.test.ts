@@ -25,23 +25,26 @@ const slowly: CommitHook = (_, commit) => Effect.delay(commit, COMMIT_MILLIS)
 const countRows = ({ mutations }: Backend.CommitRequest, text: string): number =>
   mutations.filter((write) => write.op === "set" && Buffer.from(keyOfWrite(write)).includes(text)).length
 
-const forkOrders = (count: number) =>
-  Effect.forkChild(Effect.forEach(Array.range(1, count), (n) => Order.execute({ n }), ALL))
-
-it.live.each([[3, 1], [32, 24]])(
-  "of %i concurrent executions, %i share the largest transaction of steps",
-  ([count, members]) => {
-    let mostSteps = 0
-    const engine = engineWith((request, ...rest) => {
-      mostSteps = Math.max(mostSteps, countRows(request, "pack"))
-      return slowly(request, ...rest)
-    })
-    const gate = Latch.makeUnsafe(false)
-    const worker = Order.toLayer(() => Activity.make({ name: "pack", execute: gate.await }))
-    return Effect.gen(function*() {
-      const callers = yield* forkOrders(count!)
-      yield* Effect.andThen(Effect.delay(gate.open, "1 second"), Fiber.join(callers))
-      assert.strictEqual(mostSteps, members)
-    }).pipe(Effect.provide(Layer.provideMerge(worker, engine)), withVirtualTime)
-  }
-)
+it.live("after many executions, all but the first step share a transaction, and those of a few run alone again", () => {
+  let mostSteps = 0
+  const engine = engineWith((request, ...rest) => {
+    mostSteps = Math.max(mostSteps, countRows(request, "ship"))
+    return slowly(request, ...rest)
+  })
+  const gate = Latch.makeUnsafe(false)
+  const step = (name: string) => Activity.make({ name, execute: Effect.andThen(Effect.sleep("1 second"), gate.await) })
+  const worker = Order.toLayer(() => Effect.andThen(step("pack"), step("ship")))
+  /** Returns the most executions that have stored their second step in one transaction. */
+  const runOrders = Effect.fnUntraced(function*(from: number, count: number) {
+    mostSteps = 0
+    const callers = yield* Effect.forkChild(
+      Effect.forEach(Array.range(from, from + count - 1), (n) => Order.execute({ n }), ALL)
+    )
+    const letAllPass = Effect.delay(Effect.andThen(gate.open, gate.close), "5 seconds")
+    yield* Effect.all([letAllPass, letAllPass, Fiber.join(callers)])
+    return mostSteps
+  })
+  return Effect.gen(function*() {
+    assert.deepStrictEqual([yield* runOrders(0, 3), yield* runOrders(100, 32), yield* runOrders(200, 3)], [1, 31, 1])
+  }).pipe(Effect.provide(Layer.provideMerge(worker, engine)), withVirtualTime)
+})
