@@ -20,7 +20,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type Transaction, withAttempt } from "../../store/transaction/attempt/service.ts"
 import { CurrentFinalizer, storedNameOf } from "../run/finalizers.ts"
 import type { Run } from "../run/runState.ts"
-import { readEntry, readState } from "../storage/layout.ts"
+import { readEntry } from "../storage/layout.ts"
 import { type CallTarget, Receipt, replyOf, withdrawCall } from "../storage/serverCalls.ts"
 import { transactionalActivity } from "./activities.ts"
 
@@ -47,12 +47,11 @@ const runStep = <A, E>(
     ({ path, produce, run, task }) => run.tasks.transact(task, path, produce)
   ).pipe(Effect.provideService(Activity.CurrentAttempt, attempt)) as unknown as Effect.Effect<A>
 
-const readReplyAddress = (tx: Attempt, { address }: Run, round: Round): Effect.Effect<ReplyAddress> =>
-  Effect.map(readState(tx, address), (state) => ({
-    ...address,
-    startedAt: state!.startedAt,
-    reply: toReplyName(round)
-  }))
+const replyAddressOf = ({ address, lease }: Run, round: Round): ReplyAddress => ({
+  ...address,
+  startedAt: lease.state!.startedAt,
+  reply: toReplyName(round)
+})
 
 /** Enqueues the message of a round, and writes its open call. */
 export const send = (
@@ -68,7 +67,7 @@ export const send = (
       const checked = yield* Effect.fromResult(
         checkMessage(server, ["call"], "DgenWorkflow.call", target.message, payload)
       )
-      const caller = yield* readReplyAddress(tx, run, round)
+      const caller = replyAddressOf(run, round)
       // Like an idempotency key, the first part must survive a restore of the store, and so omits the start time.
       const ofName = deriveIdentity(run.salt, caller.workflow, caller.id, "call", round.name)
       const id = toWorkflowCallId(ofName, deriveIdentity(ofName, caller.startedAt, caller.reply))
@@ -92,7 +91,7 @@ export const withdraw = (run: Run, round: Round, receipt: Receipt): Effect.Effec
     if (yield* withdrawCall(tx, receipt)) return
     // The call normally has its reply, which then stays. Otherwise its open call is damaged, or release 0.2 has killed the server.
     const killed = fromLibrary({ reason: "ServerKilled", mayHaveRun: true })
-    yield* deliver(tx, yield* readReplyAddress(tx, run, round), killed)
+    yield* deliver(tx, replyAddressOf(run, round), killed)
   }))
   // A compensation that is given up starts no step. It must still withdraw, because the operator may do its work by hand.
   const step = runStep(toWithdrawalName(round), round.attempt, Schema.Void, execute)
