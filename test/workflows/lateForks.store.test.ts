@@ -1,8 +1,20 @@
 /** Tests that no fork works beside the compensations of its function, and that unfinished detached work is listed. */
 import { assert } from "@effect/vitest"
-import { Effect, Fiber } from "effect"
-import { interrupt, result } from "./controlled.ts"
-import { awaitGate, Flow, inOrder, start, startFlow, storeAsOlderRelease, undoable, untilStatus } from "./observe.ts"
+import { Effect, Fiber, Schema } from "effect"
+import { Activity } from "effect/workflow"
+import { atFirst, failOnce, interrupt, result, retry } from "./controlled.ts"
+import {
+  awaitGate,
+  Child,
+  Flow,
+  inOrder,
+  start,
+  startFlow,
+  storeAsOlderRelease,
+  storedSleep,
+  undoable,
+  untilStatus
+} from "./observe.ts"
 import {
   after,
   child,
@@ -175,6 +187,96 @@ workflowSuite("detached forks of a function that succeeds", (test) => {
         result
       )
       assert.deepStrictEqual([yield* child(), yield* leftToSettle], ["ship", []])
+    })
+  )
+})
+
+workflowSuite("a retry of an execution whose detached fork is listed", (test) => {
+  /** Returns how many items the body's failure lists, how its retry ends, and how many are then listed. */
+  const listedAround = Effect.fnUntraced(function*(body: Body, from?: string) {
+    yield* Effect.andThen(startFamily(body, step([], "pack")), Effect.flip(result))
+    const first = yield* leftToSettle
+    yield* Effect.andThen(retry(from === undefined ? {} : { from }), Effect.exit(result))
+    return [first.length, yield* untilEnded(), (yield* leftToSettle).length]
+  })
+
+  const beside = (work: Body, rest: Body): Body =>
+    Effect.flatMap(Effect.forkDetach(work), (fork) => inOrder(rest, Fiber.join(fork)))
+
+  const hangsOnce = (log: Log) => step(log, "charge", atFirst(Effect.never, Effect.void))
+
+  const ship = (log: Log) => step([], "ship", Effect.andThen(after(log, "charge"), failOnce()))
+
+  test(
+    "an activity is no longer listed once the success has used it",
+    Effect.gen(function*() {
+      const log: Log = []
+      assert.deepStrictEqual(yield* listedAround(beside(hangsOnce(log), ship(log))), [1, "succeeded", 0])
+    })
+  )
+
+  test(
+    "an activity stays listed if the retry fails again",
+    Effect.gen(function*() {
+      const log: Log = []
+      assert.deepStrictEqual(yield* listedAround(inOrder(beside(hangsOnce(log), ship(log)), fail)), [1, "failed", 1])
+    })
+  )
+
+  test(
+    "an activity stays listed if it then fails, and the function succeeds without it",
+    Effect.gen(function*() {
+      const log: Log = []
+      const charging = step(log, "charge", atFirst<void, string, never>(Effect.never, Effect.fail("down")))
+      assert.deepStrictEqual(yield* listedAround(beside(Effect.orElseSucceed(charging, () => ""), ship(log))), [
+        1,
+        "succeeded",
+        1
+      ])
+    })
+  )
+
+  test(
+    "an activity stays listed if the success does not reach it",
+    Effect.gen(function*() {
+      const log: Log = []
+      const execute = atFirst(Effect.succeed("charge"), Effect.succeed("gift"))
+      const plan = Activity.make({ name: "plan", success: Schema.String, execute })
+      const body = Effect.flatMap(
+        plan,
+        (name) => name === "charge" ? beside(hangsOnce(log), ship(log)) : step([], "gift")
+      )
+      assert.deepStrictEqual(yield* listedAround(body, "plan"), [1, "succeeded", 1])
+    })
+  )
+
+  for (const detached of [false, true]) {
+    test(
+      `the start of ${detached ? "a detached execution" : "a child"} is no longer listed once the success has made it`,
+      Effect.gen(function*() {
+        const plan = step([], "plan", failOnce())
+        const body = Effect.gen(function*() {
+          const planned = yield* Effect.result(plan)
+          const starting = Child.execute({ n: 1 }, { discard: true, detached })
+          const fork = yield* Effect.forkDetach(starting, { startImmediately: true })
+          // The fork computes the same id first, so the failure finds it in its start.
+          yield* Child.executionId({ n: 1 })
+          return yield* Effect.andThen(Effect.fromResult(planned), Fiber.join(fork))
+        })
+        assert.deepStrictEqual(yield* listedAround(body), [1, "succeeded", 0])
+      })
+    )
+  }
+
+  test(
+    "what follows the sleep of a clean-up is no longer listed once the retry has succeeded",
+    Effect.gen(function*() {
+      const refund = Effect.forkDetach(inOrder(storedSleep("grace", "1 day"), step([], "refund")))
+      assert.deepStrictEqual(yield* listedAround(Effect.onError(step([], "ship", failOnce()), () => refund)), [
+        1,
+        "succeeded",
+        0
+      ])
     })
   )
 })

@@ -82,6 +82,25 @@ workflowSuite("retries of calls", (test) => {
   }
 
   test(
+    "a listed call stays listed if the retry receives its success, and then fails again",
+    Effect.gen(function*() {
+      const world = { ...withBroken("ship"), provider: Latch.makeUnsafe(false) }
+      const body = Effect.flatMap(
+        Effect.forkDetach(call("Charge", "a")),
+        (fork) => inOrder(ship(world), Fiber.join(fork), Effect.fail("lost"))
+      )
+      yield* Effect.all([startBank(world), startFlow(body), start(), Bank.untilCharging(world), openGate(Flow, 1)])
+      yield* Effect.all([Bank.untilOnlyLockIsAwaited, world.provider.open, outcomeOf()])
+      world.broken.clear()
+      yield* retry({ from: "ship" })
+      assert.deepStrictEqual(
+        [yield* outcomeOf(), yield* bookOf(), (yield* listedOf()).length],
+        ["failed: lost", ["a"], 1]
+      )
+    })
+  )
+
+  test(
     "a call whose timeout has ended gets the whole time again",
     Effect.gen(function*() {
       const worker = yield* startFlow(call("Pay", "a", { timeout: 50 }))
