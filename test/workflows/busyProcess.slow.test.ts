@@ -13,22 +13,31 @@ const STEPS = ["reserve", "charge", "pack", "ship"]
 
 const Order = Workflow.make("Order", { payload: { n: Schema.Int }, idempotencyKey: ({ n }) => String(n) })
 
-/** Runs the orders. Returns how often one of them has read its execution without having anything to commit. */
-const countSecondReads = (commitMillis: number, computeMillisOf: (n: number, step: string) => number) =>
+type ComputeMillisOf = (n: number, step: string) => number
+
+/** A step that has begun, or a `"read"` of an execution that has nothing to commit. */
+interface Event {
+  readonly n: number
+  readonly name: string
+}
+
+/** Runs the orders at once, and returns their events. */
+const runOrders = (commitMillis: number, computeMillisOf: ComputeMillisOf) =>
   withVirtualTime(Clock.clockWith((virtual) => {
     const { clock, compute } = makeProcess(virtual, 1)
-    let reads = 0
+    const events: Array<Event> = []
     const hook: CommitHook = ({ mutations }, commit) =>
       mutations.length > 0 ? Effect.delay(commit, commitMillis) : commit
     const { flush } = History.prototype
     const spy = vi.spyOn(History.prototype, "flush").mockImplementation(function(this: History, lease) {
-      if (!this.hasStaged) reads++
+      if (!this.hasStaged) events.push({ n: (this.payload!.value as { readonly n: number }).n, name: "read" })
       return flush.call(this, lease)
     })
     const work = (n: number, name: string) =>
       Activity.make({
         name,
         execute: Effect.sync(() => {
+          events.push({ n, name })
           for (let millis = 0; millis < computeMillisOf(n, name); millis++) compute()
         })
       })
@@ -45,9 +54,14 @@ const countSecondReads = (commitMillis: number, computeMillisOf: (n: number, ste
       Effect.provide(layer),
       Effect.provideService(Clock.Clock, clock),
       Effect.ensuring(Effect.sync(() => spy.mockRestore())),
-      Effect.map(() => reads)
+      Effect.as(events)
     )
   }))
+
+const isRead = ({ name }: Event) => name === "read"
+
+const countSecondReads = (commitMillis: number, computeMillisOf: ComputeMillisOf) =>
+  Effect.map(runOrders(commitMillis, computeMillisOf), (events) => events.filter(isRead).length)
 
 it.live("runs that always wait for the CPU rarely read again", () =>
   Effect.map(countSecondReads(1, () => 12), (reads) => assert.isBelow(reads, ORDERS)))
@@ -60,3 +74,11 @@ it.live("runs read again after a single stall of their process", () =>
     countSecondReads(1, (n, step) => n === ORDERS / 2 && step === "pack" ? 500 : 0),
     (reads) => assert.isAbove(reads, 0)
   ))
+
+it.live("a run that has not begun reads again after a single stall, in which it may have lost its lease", () =>
+  Effect.map(runOrders(1, (n, step) => n === 5 && step === "reserve" ? 5_000 : 12), (events) => {
+    const later = events.slice(events.findIndex(({ n, name }) => n === 5 && name === "reserve") + 1)
+    const firstEvents = Array.dedupeWith(later, (a, b) => a.n === b.n)
+    assert.isNotEmpty(later.filter(({ name }) => name === "reserve"))
+    assert.deepStrictEqual(firstEvents.filter(({ name }) => name === "reserve"), [])
+  }))
