@@ -145,7 +145,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/core/deadLetters/attempts.ts",
     text: "server.keys.onRemove(tx, message)",
     replacement: "",
-    seeds: [1728],
+    seeds: [1757],
     features: ["idempotency keys"],
     problem: /is listed as queued/
   }
