@@ -10,7 +10,7 @@ import { idle } from "../support/idle.ts"
 import { seeds } from "../support/seed.ts"
 import { byTier } from "../support/tier.ts"
 import { withLocalDigest } from "../support/virtualTime.ts"
-import { countRows, define, Gate, openGate, startProcess, untilResult } from "./support.ts"
+import { countRows, define, type Gate, openGate, startProcess, untilResult } from "./support.ts"
 
 const Flow = define("Flow")
 const SEEDS = seeds(byTier({ quick: 25, full: 100 }))
@@ -22,8 +22,8 @@ type Program = Effect.Effect<
   WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance | Scope.Scope
 >
 
-/** Generates the programs of execution 0 and its descendants. Activities append to `log`. */
-const generate = (seed: number, log: Array<string>): ReadonlyArray<Program> => {
+/** Generates the programs of execution 0 and its descendants. Activities append to `log`, and races to `gates`. */
+const generate = (seed: number, log: Array<string>, gates: Array<typeof Gate>): ReadonlyArray<Program> => {
   const random = new SeededRandom(seed)
   const programs: Array<Program> = [Effect.succeed("")]
   let names = 0
@@ -53,8 +53,11 @@ const generate = (seed: number, log: Array<string>): ReadonlyArray<Program> => {
           () => Effect.asVoid(Effect.orDie(activity(`undo ${name}`, 0)))
         )
       case 4: {
+        // A function must not await a deferred again after a step.
+        const gate = DurableDeferred.make(`${name} gate`, { success: Schema.String })
+        gates.push(gate)
         const effects = [
-          DurableDeferred.await(Gate),
+          DurableDeferred.await(gate),
           sleep(`${name} a`, 3),
           sleep(`${name} b`, random.between(1, 2))
         ] as const
@@ -89,7 +92,16 @@ const describeResult = (result: Option.Option<Workflow.Result<string, string>>):
 /** Runs a seed's workflow. Deadlines are on full hours, and the signal and the interrupt arrive between them. */
 const run = <E>(seed: number, engine: Layer.Layer<WorkflowEngine.WorkflowEngine, E>) => {
   const log: Array<string> = []
-  const programs = generate(seed, log)
+  const gates: Array<typeof Gate> = []
+  const programs = generate(seed, log, gates)
+  const openGates = Effect.forEach(
+    gates,
+    (gate) =>
+      DurableDeferred.tokenFromPayload(gate, { workflow: Flow, payload: { n: 0 } }).pipe(
+        Effect.flatMap((token) => DurableDeferred.succeed(gate, { token, value: "open" })),
+        Effect.andThen(idle)
+      )
+  )
   const [signalAt, interruptAt] = [seed % 4, seed % 3 === 0 ? seed % 5 : -1]
   const pass = Effect.andThen(TestClock.adjust("30 minutes"), idle)
   return Effect.gen(function*() {
@@ -99,7 +111,7 @@ const run = <E>(seed: number, engine: Layer.Layer<WorkflowEngine.WorkflowEngine,
       yield* pass
       if (hour === interruptAt) yield* Effect.andThen(Flow.interrupt(id), idle)
       // A signal moves later deadlines to half hours, where they would race with the interrupt.
-      else if (hour === signalAt && interruptAt < signalAt) yield* Effect.andThen(openGate(Flow, 0), idle)
+      else if (hour === signalAt && interruptAt < signalAt) yield* openGates
       yield* pass
     }
     const results = yield* Effect.forEach(
