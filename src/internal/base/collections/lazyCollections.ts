@@ -1,7 +1,7 @@
 /**
  * Collections that get their hash table with their first entry. A run of a workflow has about sixty collections for what
- * only some workflows do, such as races, children and retries. Their empty tables would be a fifth of the run's memory,
- * which each garbage collection during the run copies.
+ * only some workflows do, such as races, children and retries. Each garbage collection during the run would copy their
+ * empty tables.
  */
 
 const EMPTY_MAP: ReadonlyMap<never, never> = new Map<never, never>()
