@@ -31,12 +31,13 @@ const entryPoints = [...exported, ...Object.values(bin).map(toModule), CLI].flat
 const CHUNKS = {
   protocol: /src.(?:Protocol|Tuple|BackendError)\.ts$/,
   tenant:
-    /src.(?:Tenant|Transaction|Backend)\.ts$|src.internal.(?:base.runtime|store.table|store.tenant|backend.shared).(?!webCrypto)/,
+    /src.(?:Tenant|Transaction|Backend)\.ts$|src.internal.(?:base.runtime|store.table|store.tenant|backend.shared).(?!webCrypto)|reads.existence/,
   userTransaction: /store.userTransaction./,
   queue: /src.DgenQueue\.ts$|queue.inbox\.ts$/,
   client: /src.(?:StateCodec|DgenClient)\.ts$|server.(?:api.(?:client|continuation)|state.codec)\.ts$/,
   jobs: /src.Jobs\.ts$/,
-  server: /src.DgenServer\.ts$/
+  server: /src.DgenServer\.ts$/,
+  signals: /workflows.(?:client.(?:deferredTokens|promiseOperations)|definition.mailboxTypes)\.ts$/
 }
 
 /** Puts the dashboard's page into the code, because an application's bundle has no files beside it. */

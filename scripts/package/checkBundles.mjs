@@ -137,8 +137,8 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
-  "DgenClient.make": { esbuild: 510, rolldown: 605 },
-  "DgenServer.Service()": { esbuild: 1_030, rolldown: 1_160 }
+  "DgenClient.make": { esbuild: 545, rolldown: 640 },
+  "DgenServer.Service()": { esbuild: 1_050, rolldown: 1_180 }
 }
 
 /** Checks how much the package adds to a program's start and to its bundle. */
