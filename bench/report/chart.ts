@@ -6,8 +6,8 @@ import { compare, compareCosts, costsOf, formatRatio, isOurs, ratesOf } from "./
 const WIDTH = 860
 const MARGIN = 24
 const PANEL_WIDTH = 386
-const LABEL_WIDTH = 184
-const BAR_WIDTH = 150
+const LABEL_WIDTH = 198
+const BAR_WIDTH = 136
 const ROW_HEIGHT = 22
 const HEADING_HEIGHT = 38
 

@@ -21,13 +21,18 @@ const join = (parts: ReadonlyArray<string>): string => new Intl.ListFormat("en-G
 
 const times = (ratio: number): string => formatRatio(ratio).replace("×", " times")
 
+/** A cost that would be shown as "1.00 times" is no loss. */
+const isHigher = (ratio: number): boolean => ratio > 1 && formatRatio(ratio) !== formatRatio(1)
+
 const describeCase = (result: CaseResult): Array<string> => {
   const rates = compare(result).filter(({ ratio }) => ratio < 1).map(({ ratio, rival }, index) =>
     `${Math.round(100 * ratio)}% of ${index === 0 ? "the rate" : "that"} of ${nameOf(rival)}`
   )
   const costs = COSTS.flatMap(({ field, noun }) => {
     const [worst] = compareCosts(result, field)
-    return worst !== undefined && worst.ratio > 1 ? [`${times(worst.ratio)} ${noun} of ${nameOf(worst.rival)}`] : []
+    return worst !== undefined && isHigher(worst.ratio)
+      ? [`${times(worst.ratio)} ${noun} of ${nameOf(worst.rival)}`]
+      : []
   })
   const sentences = [
     ...rates.length > 0 ? [`effect-dgen reaches ${join(rates)}.`] : [],
@@ -40,6 +45,6 @@ export const listLosses = (all: ReadonlyArray<Results>): Array<string> =>
   all.flatMap(({ cases }) => cases).flatMap(describeCase)
 
 export const listSlowerReads = (results: Results<WidthRound>): Array<string> =>
-  gapsOf(results).filter(({ ratio }) => ratio > 1).map(({ ratio, store, title }) =>
+  gapsOf(results).filter(({ ratio }) => isHigher(ratio)).map(({ ratio, store, title }) =>
     `- **A view on ${store}, ${title}.** effect-dgen needs ${times(ratio)} the CPU time of node:http and SQL.`
   )

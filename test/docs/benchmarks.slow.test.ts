@@ -4,6 +4,7 @@ import { FAST_PATHS } from "../../bench/fastPaths/benchmark.ts"
 import { applyPatch } from "../../bench/fastPaths/patch.ts"
 import { compare } from "../../bench/report/comparison.ts"
 import { fastPathsTable } from "../../bench/report/gains.ts"
+import { listLosses } from "../../bench/report/losses.ts"
 import { describeRun, loadResults, PAGES, renderFiles } from "../../bench/report/page.ts"
 import { TABLES } from "../../bench/report/tables.ts"
 import { RULES } from "../../bench/rules/benchmark.ts"
@@ -128,6 +129,14 @@ it("the page lists a higher cost for the database as a loss, and the chart shows
   )
   assert.include(page, "| heavy | 50 | faster, 2.0× | 600 | 1,800 |\n| elsewhere | 50 | faster, 2.0× | – | – |")
   assert.include(files["docs/images/benchmark.svg"], ">▼ more, 1.50×<")
+})
+
+it("the page does not list a cost that rounds to the rival's as a loss", () => {
+  const rows = Object.entries({ "effect-dgen": 449, rival: 448 }).map(([contender, databaseMicros]) => ({
+    contender,
+    rounds: [{ rate: 100, failures: 0, databaseMicros, walBytes: 100 }]
+  }))
+  assert.deepStrictEqual(listLosses([{ ...loadResults("carts"), cases: [{ title: "Case", load: 0, rows }] }]), [])
 })
 
 it("a comparison begins with the fastest rival, and claims no win over an overlapping range or a failed run", () => {
