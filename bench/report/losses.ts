@@ -21,11 +21,12 @@ const join = (parts: ReadonlyArray<string>): string => new Intl.ListFormat("en-G
 
 const times = (ratio: number): string => formatRatio(ratio).replace("×", " times")
 
-/** A cost that would be shown as "1.00 times" is no loss. */
+/** A cost that would be shown as "1.00 times" is no loss, and neither is a rate that would be shown as "100%". */
 const isHigher = (ratio: number): boolean => ratio > 1 && formatRatio(ratio) !== formatRatio(1)
+const isLower = (ratio: number): boolean => Math.round(100 * ratio) < 100
 
 const describeCase = (result: CaseResult): Array<string> => {
-  const rates = compare(result).filter(({ ratio }) => ratio < 1).map(({ ratio, rival }, index) =>
+  const rates = compare(result).filter(({ ratio }) => isLower(ratio)).map(({ ratio, rival }, index) =>
     `${Math.round(100 * ratio)}% of ${index === 0 ? "the rate" : "that"} of ${nameOf(rival)}`
   )
   const costs = COSTS.flatMap(({ field, noun }) => {

@@ -131,10 +131,10 @@ it("the page lists a higher cost for the database as a loss, and the chart shows
   assert.include(files["docs/images/benchmark.svg"], ">▼ more, 1.50×<")
 })
 
-it("the page does not list a cost that rounds to the rival's as a loss", () => {
+it("the page does not list a cost or a rate that rounds to the rival's as a loss", () => {
   const rows = Object.entries({ "effect-dgen": 449, rival: 448 }).map(([contender, databaseMicros]) => ({
     contender,
-    rounds: [{ rate: 100, failures: 0, databaseMicros, walBytes: 100 }]
+    rounds: [{ rate: 1e6 / databaseMicros, failures: 0, databaseMicros, walBytes: 100 }]
   }))
   assert.deepStrictEqual(listLosses([{ ...loadResults("carts"), cases: [{ title: "Case", load: 0, rows }] }]), [])
 })
