@@ -83,29 +83,33 @@ describe("generated sagas", () => {
       verify(generateWithMistake(seed)))
   }
 
-  // Not `seeds`, because each of these costs as much as dozens of the others.
+  // Not `seeds`, because each of these runs its saga again for each of its commits, which can take minutes.
   for (const offset of Array.range(0, byTier({ quick: 0, full: 9 }))) {
     const seed = seeds(1)[0]! + offset
-    it.live(`a saga that is cancelled at any commit, and crashes soon after, owes nothing (seed ${seed})`, () =>
-      Effect.gen(function*() {
-        const generated = generate(seed)
-        const hasBooking = nodesOf(generated.root).some(({ kind }) => kind === "booking")
-        // A booking that a crash has cut off leaves no trace, so code with a new step before it cannot know of it.
-        const fault = hasBooking && generated.fault?.labels === NEW_STEP ? undefined : generated.fault
-        const orders = generated.orders.slice(1, 2).map((order) => ({ ...order, name: "a" }))
-        const saga = { ...generated, fault, orders }
-        const commits = yield* verify({ ...saga, cancel: undefined, crash: undefined })
-        for (let commit = 1; commit <= commits; commit++) {
-          const kind = commit % 3 === 0 ? "before" : "after"
-          // The provider forgets a key after a day, and only `compensable` stops repeating a request before that.
-          const downMillis = commit % 2 === 0 ? (hasBooking ? 9 : 48) * HOUR : 0
-          const crash = { after: "commit", number: commit + commit % 4, kind, downMillis } as const
-          const cancel = { after: "commit", number: commit, isUnsafe: commit % 5 === 0 } as const
-          yield* verify({ ...saga, cancel, crash })
-          if (commit % 3 === 1) {
-            yield* verify({ ...saga, cancel: { ...cancel, isUnsafe: true, terminateMillis: 0 }, crash })
+    it.live(
+      `a saga that is cancelled at any commit, and crashes soon after, owes nothing (seed ${seed})`,
+      () =>
+        Effect.gen(function*() {
+          const generated = generate(seed)
+          const hasBooking = nodesOf(generated.root).some(({ kind }) => kind === "booking")
+          // A booking that a crash has cut off leaves no trace, so code with a new step before it cannot know of it.
+          const fault = hasBooking && generated.fault?.labels === NEW_STEP ? undefined : generated.fault
+          const orders = generated.orders.slice(1, 2).map((order) => ({ ...order, name: "a" }))
+          const saga = { ...generated, fault, orders }
+          const commits = yield* verify({ ...saga, cancel: undefined, crash: undefined })
+          for (let commit = 1; commit <= commits; commit++) {
+            const kind = commit % 3 === 0 ? "before" : "after"
+            // The provider forgets a key after a day, and only `compensable` stops repeating a request before that.
+            const downMillis = commit % 2 === 0 ? (hasBooking ? 9 : 48) * HOUR : 0
+            const crash = { after: "commit", number: commit + commit % 4, kind, downMillis } as const
+            const cancel = { after: "commit", number: commit, isUnsafe: commit % 5 === 0 } as const
+            yield* verify({ ...saga, cancel, crash })
+            if (commit % 3 === 1) {
+              yield* verify({ ...saga, cancel: { ...cancel, isUnsafe: true, terminateMillis: 0 }, crash })
+            }
           }
-        }
-      }))
+        }),
+      600_000
+    )
   }
 })
