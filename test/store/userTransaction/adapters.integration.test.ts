@@ -8,6 +8,7 @@ import { knex } from "knex"
 import { CamelCasePlugin, Kysely, ParseJSONResultsPlugin, PostgresDialect } from "kysely"
 import { inspect } from "node:util"
 import { Pool } from "pg"
+import { sqlStateOf } from "../../../src/internal/store/userTransaction/clientAdapter.ts"
 import { run, server } from "../../backend/postgres/support.ts"
 import { markdownBlocks, read } from "../../docs/documents.ts"
 import { fromDrizzle, fromKnex, fromKysely, fromPrisma } from "./adapterRecipes.ts"
@@ -82,24 +83,46 @@ describe("client adapters", () => {
           yield* run("DROP TABLE IF EXISTS orders; CREATE TABLE orders (id text)")
           const library = yield* Effect.acquireRelease(Effect.sync(open), ({ close }) => Effect.promise(close))
           const runPromise = Effect.runPromiseWith(yield* Effect.context<Tenant.Tenant>())
-          /** Returns "committed", or the error. */
+          /** Returns "committed", or the error with its SQLSTATE. */
           const order = (id: string, after: Effect.Effect<unknown, unknown, Tenant.Tenant> = Effect.void) =>
             Effect.promise(() =>
               library.order(
                 id,
                 (client) =>
                   runPromise(Effect.andThen(PostgresBackend.transactWith(client, Receipts.add(id, "user")), after))
-              ).then(() => "committed", (error) => `${error} ${error.cause}`)
+              ).then(() => "committed", (error) => `${error} ${error.cause} (${sqlStateOf(error)})`)
             )
           assert.strictEqual(yield* order("a?"), "committed")
           assert.include(yield* order("a?"), "JobExists")
           assert.include(yield* order("b", Effect.fail("cancelled")), "cancelled")
-          assert.match(yield* order("c", Tenant.transact(Receipts.add("c", "other"))), /Retry it|WriteConflict/i)
+          assert.include(yield* order("c", Tenant.transact(Receipts.add("c", "other"))), "(40001)")
           assert.deepStrictEqual(yield* run("SELECT id FROM orders"), [{ id: "a?" }])
           assert.strictEqual((yield* Tenant.transact(Receipts.counts)).pending, 2)
           assert.strictEqual(yield* Tenant.transact(Receipts.getData("a?")), "user")
           yield* run(`DROP SCHEMA ${schema} CASCADE`)
           assert.include(yield* order("d"), "a different store")
+        })
+    )
+  }
+
+  for (const [name, open] of Object.entries(libraries)) {
+    live(
+      `a statement's serialization failure or deadlock in a transaction of ${name} is a Conflict`,
+      () =>
+        Effect.gen(function*() {
+          yield* run("DROP TABLE IF EXISTS orders; CREATE TABLE orders (id text)")
+          const library = yield* Effect.acquireRelease(Effect.sync(open), ({ close }) => Effect.promise(close))
+          const runPromise = Effect.runPromiseWith(yield* Effect.context<Tenant.Tenant>())
+          for (const condition of ["serialization_failure", "deadlock_detected"]) {
+            const error = yield* Effect.promise(() =>
+              library.order("a", (client) => {
+                const { queryRows } = client as PostgresBackend.ClientAdapter
+                const failing = { queryRows: () => queryRows(`DO $$ BEGIN RAISE ${condition}; END $$`, []) }
+                return runPromise(PostgresBackend.transactWith(failing, Receipts.add("a", "user")))
+              }).catch((error: unknown) => error)
+            )
+            assert.nestedPropertyVal(error, "reason._tag", "Conflict")
+          }
         })
     )
   }

@@ -69,8 +69,11 @@ export const unwrapServerError = (error: unknown): unknown => {
   let innermost = error
   let current = error
   for (let depth = 0; depth < MAX_CAUSE_DEPTH && current !== undefined; depth++) {
-    const { cause, code, message, meta, reason, severity } = Object(current) as { readonly [name: string]: unknown }
+    const fields: Readonly<Record<string, unknown>> = Object(current)
+    const { cause, code, message, meta, originalCode, originalMessage, reason, severity } = fields
     if (typeof code === "string" && typeof severity === "string") return current
+    // Prisma renames the fields of the errors that it knows, such as a conflict, and drops their severity.
+    if (typeof originalCode === "string") return { code: originalCode, message: originalMessage, severity: "ERROR" }
     if (typeof message === "string") innermost = current
     // Prisma reports the error of its driver in `meta`.
     current = reason ?? cause ?? (Predicate.isObject(meta) ? meta.driverAdapterError : undefined)
